@@ -92,6 +92,9 @@ struct Agent {
     stored: Stored,
     /// The last rules as they were sent, without the hosts.
     rules: Rules,
+    /// The serial of the certificate authority that certified their sender. Stored rules count as the oldest one's.
+    rules_authority: u64,
+    end: Arc<End>,
 }
 
 /// Runs an agent until its signals end it, and then lets all connections pass. Needs a runtime with several threads.
@@ -126,7 +129,7 @@ pub async fn run(service: Service) -> Result<(), Error> {
     let inventory = inventory::follow(guard.clone())?;
     let mut taken = inventory.clone();
     let mut uplink = Uplink { links, guard: guard.clone(), inventory, unsent: stored.take_unsent(), failures: 0 };
-    let agent = Agent { filter, stored: stored.clone(), rules };
+    let agent = Agent { filter, stored: stored.clone(), rules, rules_authority: 0, end: end.clone() };
     let stop = CancellationToken::new();
     let agent = tokio::spawn(agent.serve(inbox, stop.clone()));
     let reporting = async {
@@ -206,7 +209,7 @@ impl Agent {
                 Some((link, event)) = inbox.recv() => if let Event::Rules(part) = event {
                     let number = part.number;
                     let Some(bytes) = parts.add(&link, part) else { continue };
-                    let taken = block_in_place(|| self.take_rules(&bytes));
+                    let taken = block_in_place(|| self.take_rules(&bytes, link.authority));
                     if taken.is_ok() && number != 0 {
                         // If this is lost, the broker sends the rules again.
                         let _ = link.try_send(from_end::Message::RulesTaken(RulesTaken { number }));
@@ -217,12 +220,14 @@ impl Agent {
         }
     }
 
-    fn take_rules(&mut self, bytes: &[u8]) -> io::Result<()> {
+    fn take_rules(&mut self, bytes: &[u8], authority: u64) -> io::Result<()> {
         let mut rules = Rules::decode(bytes)?;
-        // Two brokers send them, and one may be behind.
-        if (rules.position, rules.state_ms) < (self.rules.position, self.rules.state_ms) {
+        // Two brokers send them, and one may be behind. A stolen one may have claimed to be far ahead.
+        let is_behind = (rules.position, rules.state_ms) < (self.rules.position, self.rules.state_ms);
+        if self.end.is_compromised(authority) || (is_behind && !self.end.is_compromised(self.rules_authority)) {
             return Ok(());
         }
+        self.rules_authority = authority;
         let site = SiteRules { peers: Vec::new(), programs: Vec::new(), ..rules.site.clone() };
         let is_new_policy = site != self.rules.site;
         self.rules = Rules { site, ..rules };

@@ -229,15 +229,29 @@ impl Role {
 
     async fn serve(self: Arc<Self>, mut inbox: mpsc::Receiver<(Arc<Link>, Event)>) {
         let mut tasks = JoinSet::new();
+        let mut emergencies = self.end.compromised_below.subscribe();
+        // One may have come since sessions were taken over.
+        if self.end.is_compromised(self.end.authority()) {
+            emergencies.mark_changed();
+        }
         loop {
             let (link, event) = tokio::select! {
                 Some(_) = tasks.join_next() => continue,
+                // Any caller may have had a forged certificate.
+                Ok(()) = emergencies.changed() => {
+                    self.spares.close_all();
+                    self.entries().iter().for_each(|entry| entry.cut_for(SessionCode::Revoked));
+                    continue;
+                }
                 event = inbox.recv() => match event {
                     Some(event) => event,
                     // Returning would abort the sessions before they are handed over.
                     None => std::future::pending().await,
                 },
             };
+            if self.end.is_compromised(link.authority) && !matches!(event, Event::Detached) {
+                continue;
+            }
             match event {
                 Event::Dial(dial) if dial.leg.as_ref().is_some_and(|leg| leg.resumes) => {
                     tasks.spawn(session::run(self.clone(), link, *dial));

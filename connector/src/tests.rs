@@ -105,3 +105,16 @@ async fn a_target_is_checked_on_access_only_after_a_session_has_used_it() {
     health.accessed(&Host::parse("db").unwrap(), 3306);
     assert_eq!(health.due().into_iter().collect::<Vec<_>>(), [("db".to_owned(), 3306)]);
 }
+
+#[tokio::test]
+async fn an_emergency_rotation_cuts_every_session() {
+    let dir = tempfile::tempdir().unwrap();
+    let role = connector(dir.path(), "");
+    let session = role.enter(1, None).unwrap();
+    let (_events, inbox) = mpsc::channel(1);
+    tokio::spawn(role.clone().serve(inbox));
+    tokio::task::yield_now().await;
+    assert!(!session.cut.is_cancelled());
+    role.end.compromised_below.send_replace(1);
+    wait("the session is cut", || session.cut.is_cancelled()).await;
+}

@@ -30,6 +30,17 @@ pub struct Contact {
     /// Another attached broker that is much nearer.
     #[serde(default)]
     pub nearer: Option<u64>,
+    /// Certificate authorities with a lower serial are compromised.
+    #[serde(default)]
+    pub compromised_below: u64,
+}
+
+/// Returns when the certificate authority with this serial is known to be compromised.
+pub async fn compromised(mut contact: watch::Receiver<Contact>, authority: u64) -> io::Error {
+    if contact.wait_for(|contact| authority < contact.compromised_below).await.is_err() {
+        std::future::pending::<()>().await;
+    }
+    io::Error::other("the certificate authority (CA) was replaced in an emergency")
 }
 
 /// Returns when a hop to the broker of `contact` is dead. The socket must stay open while this is polled.

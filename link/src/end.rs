@@ -11,6 +11,7 @@ use arc_swap::ArcSwap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use parking_lot::Mutex;
+use prost::Message as _;
 use rustls_pki_types::ServerName;
 use selvedge_proto::broker_list::{self, order};
 use selvedge_proto::control::{
@@ -31,6 +32,7 @@ use tokio_rustls::client::TlsStream;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use crate::authorities::{self, Progress, Revision};
 use crate::clock::SignedClock;
 use crate::dial::{self, Via};
 use crate::join::Joined;
@@ -71,6 +73,10 @@ impl Told {
 pub struct End {
     /// The cluster's certificate authorities.
     pub anchors: Arc<Anchors>,
+    /// Authorities with a lower serial are compromised. An emergency rotation raises it.
+    pub compromised_below: watch::Sender<u64>,
+    /// Locked while the authorities change.
+    pub(crate) progress: Mutex<Progress>,
     /// The current certificate and its key; a renewal replaces them.
     pub identity: ArcSwap<Identity>,
     /// The ID in the certificate.
@@ -134,7 +140,10 @@ impl End {
         let clock = SignedClock::default();
         clock.hear(brokers.time_ms);
         let grants: Vec<_> = state.grants.iter().filter_map(|grant| STANDARD.decode(grant).ok()).collect();
+        let authority = identity.peer().map_err(|error| malformed(&error.to_string()))?.authority;
         Ok(Arc::new(Self {
+            compromised_below: watch::Sender::new(authorities::compromised_below(&state.anchors)),
+            progress: Mutex::new(Progress::open(dir, &state.anchors, authority)),
             joined: Joined::load(dir, &state),
             replaced: CancellationToken::new(),
             paused: Arc::default(),
@@ -205,6 +214,14 @@ impl End {
         }
     }
 
+    /// Discards the leases, positions and time that brokers have reported. A thief may have set them far ahead.
+    pub(crate) fn distrust_brokers(&self) {
+        std::mem::take(&mut *self.fences.lock()).values().for_each(|fence| fence.end());
+        self.brokers.store(Arc::new(addresses_only(&self.brokers())));
+        self.clock.hear(0);
+        self.portal_settings.send_if_modified(|known| known.as_mut().and_then(|it| it.position.take()).is_some());
+    }
+
     /// The first message of a control stream.
     pub(crate) fn hello(&self) -> Hello {
         let newest = self.stream.load(Ordering::Acquire).max(clock::unix_ms()) + 1;
@@ -222,6 +239,7 @@ impl End {
                 feature::KEEPS_DIRECT,
                 feature::WEB_APPLICATIONS_3,
                 feature::RESTS,
+                feature::AUTHORITIES,
             ]
             .map(str::to_owned)
             .into(),
@@ -269,6 +287,8 @@ impl End {
 
     /// Takes over a signed list that a broker has sent, if it is newer.
     pub(crate) fn take_brokers(self: &Arc<Self>, message: &Brokers) {
+        // An emergency rotation must not come between verifying the list and using it.
+        let _authorities = self.progress.lock();
         let list = match broker_list::verify(&self.anchors, message, self.clock.now_ms()) {
             Ok(list) => list,
             Err(error) => return warn!(%error, "rejected broker list"),
@@ -289,14 +309,20 @@ impl End {
             signature: STANDARD.encode(&message.signature),
             signer: STANDARD.encode(&message.signer),
         };
-        self.save(|state| state.brokers = signed);
+        // Earlier builds verify the list with these alone.
+        let anchors = Anchors::clone(&self.anchors);
+        self.save(|state| {
+            state.brokers = signed;
+            state.anchors = anchors;
+        });
     }
 
-    /// Takes over a portal's settings, unless another broker has sent newer ones.
-    pub(crate) fn take_portal_settings(&self, settings: PortalSettings) {
+    /// Takes over a portal's settings, unless another broker has sent newer ones. `authority` certified the sender.
+    pub(crate) fn take_portal_settings(&self, settings: PortalSettings, authority: u64) {
         let age = |settings: &PortalSettings| settings.position.map(|position| (position.epoch, position.seq));
         self.portal_settings.send_if_modified(|known| {
-            let is_newer = known.as_ref().is_none_or(|known| age(known) <= age(&settings));
+            let is_newer =
+                !self.is_compromised(authority) && known.as_ref().is_none_or(|known| age(known) <= age(&settings));
             if is_newer {
                 *known = Some(settings);
             }
@@ -325,6 +351,7 @@ impl End {
 
     /// Stores a renewed identity and starts using it, along with the login grant bound to its key, if any.
     pub(crate) fn take_identity(self: &Arc<Self>, identity: Identity, grant: Vec<u8>) -> Result<(), tls::Error> {
+        let authority = identity.peer().map_err(|_| tls::Error::Pem("not a machine's certificate"))?.authority;
         if !grant.is_empty() {
             // Presents both grants: whichever key survives a crash has its grant.
             let grants: Vec<_> = std::iter::once(grant).chain(self.grants.load().first().cloned()).collect();
@@ -343,6 +370,7 @@ impl End {
             saved => saved?,
         }
         self.identity.store(Arc::new(identity));
+        self.progress.lock().authority = authority;
         info!("certificate renewed");
         Ok(())
     }
@@ -409,13 +437,35 @@ impl End {
         order(position, 0) < order(self.brokers.load().position.as_ref(), 0)
     }
 
-    /// Gets a certificate for a new key from a web listener.
-    pub(crate) async fn renew_expired(self: &Arc<Self>) -> Result<(), String> {
-        let mut why = String::new();
+    /// Exchanges a certificate that no edge accepts any longer, and gets what else it takes to attach again.
+    pub(crate) async fn exchange(self: &Arc<Self>) -> Result<(), enrol::Error> {
+        match self.renew_at_web().await {
+            // After an emergency rotation or a restore, the cluster may first have to see the chain of renewals.
+            Err(enrol::Error::Refused { status: 401 | 403, .. }) => {
+                self.ask_web_listeners().await?;
+                self.renew_at_web().await
+            }
+            Err(error) => Err(error),
+            Ok(()) => self.ask_web_listeners().await,
+        }
+    }
+
+    /// Gets a new certificate from a web listener.
+    pub(crate) async fn renew_at_web(self: &Arc<Self>) -> Result<(), enrol::Error> {
+        let (old, revision) = (self.identity.load_full(), self.stored_revision());
+        // A sign-in is bound to the key, and only an edge binds it to another one.
+        let keeps_key = self.is_outdated() && !self.grants.load().is_empty();
+        let key = if keeps_key { old.key_pem() } else { tls::new_key_and_csr()?.0 };
+        let mut why = enrol::Error::NoCluster;
         for web in self.webs() {
-            match enrol::renew(&web, &self.anchors, &self.identity.load(), &self.clock).await {
-                Ok(identity) => return self.take_identity(identity, Vec::new()).map_err(|error| error.to_string()),
-                Err(error) => why = error.to_string(),
+            match enrol::renew(&web, &self.anchors, &old, &key, Revision::known(revision), &self.clock).await {
+                Ok(identity) => {
+                    self.take_identity(identity, Vec::new())?;
+                    self.acknowledge(revision);
+                    return Ok(());
+                }
+                Err(_) if matches!(why, enrol::Error::Refused { status: 401 | 403, .. }) => {}
+                Err(error) => why = error,
             }
         }
         Err(why)
@@ -454,7 +504,19 @@ impl End {
 /// Decodes and verifies the stored list of brokers.
 pub fn stored_brokers(state: &state::State) -> Result<BrokerList, enrol::Error> {
     let brokers = enrol::decode_brokers(&state.brokers)?;
-    Ok(broker_list::verify(&state.anchors, &brokers, clock::unix_ms()).map_err(trust::Error::from)?)
+    match broker_list::verify_saved(&state.anchors, &brokers, clock::unix_ms()) {
+        // Its signer is no longer trusted, but its addresses are the way to a new list.
+        Err(_) if state.anchors.newest_serial() > 0 => {
+            let list = BrokerList::decode(&*brokers.list).map_err(|_| broker_list::Error::Malformed);
+            Ok(addresses_only(&list.map_err(trust::Error::from)?))
+        }
+        list => Ok(list.map_err(trust::Error::from)?),
+    }
+}
+
+/// A list that any signed one replaces.
+fn addresses_only(list: &BrokerList) -> BrokerList {
+    BrokerList { position: None, time_ms: 0, brokers: list.brokers.clone() }
 }
 
 /// The server name for TLS connections to a broker.
@@ -561,7 +623,6 @@ fn decode_knock(text: &str) -> Option<KnockKey> {
 
 #[cfg(test)]
 mod tests {
-    use prost::Message as _;
     use tokio::net::TcpListener;
     use tokio_rustls::TlsAcceptor;
 

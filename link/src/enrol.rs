@@ -16,7 +16,7 @@ use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use selvedge_proto::cause;
 use selvedge_proto::control::{Brokers, KnockKeys, SignedGrant};
-use selvedge_proto::identity::{self, Anchors, Kind, Pin, SpiffeId};
+use selvedge_proto::identity::{self, Anchors, Authorities, Kind, Pin, SpiffeId};
 use selvedge_proto::lineage::{QUARANTINED, RETURN_PATH};
 use selvedge_proto::renewal::{self, KnownBrokers, Renewal, Renewed};
 use selvedge_proto::tls::{self, Identity, TimeSource};
@@ -28,7 +28,7 @@ use zeroize::Zeroizing;
 use crate::clock::SignedClock;
 use crate::retire::Retirement;
 use crate::state::{self, Lock, STATE_VERSION, SignedBrokers, State, identity_path, prepare_dir, write_private};
-use crate::{clock, lineage, trust};
+use crate::{authorities, clock, lineage, trust};
 
 /// Longest secret accepted.
 pub const SECRET_CHARS_MAX: usize = 256;
@@ -83,6 +83,12 @@ pub enum Error {
     /// The received anchors do not match the pin in the secret.
     #[error("the cluster's CA certificates do not match the expected cluster fingerprint")]
     WrongAnchors,
+    /// The pin is that of a compromised authority.
+    #[error(
+        "this cluster fingerprint belongs to a certificate authority (CA) that was replaced in an emergency: ask an \
+         administrator for a new join token or fingerprint"
+    )]
+    Compromised,
     /// No cluster is known yet.
     #[error(
         "this device is not enrolled yet: give the address of your organisation's cluster, such as `https://login.example.com`"
@@ -290,6 +296,7 @@ async fn enrol_with(options: Options, replaces: bool) -> Result<State, Error> {
         Err(error) => return Err(error.into()),
     };
 
+    refuse_compromised(&state_dir, secret.pin())?;
     let key_pem = pending_key(&state_dir)?;
     let answer = exchange(&web, &secret, kind.as_str(), &name, &tls::csr(&key_pem)?, None).await?;
     let settled = Settled { web, pin: secret.pin(), kind, name, secret_sha256 };
@@ -314,8 +321,10 @@ pub struct Settled {
 pub fn settle(answer: Answer, key_pem: &str, settled: Settled, state_dir: &Path) -> Result<State, Error> {
     let Settled { web, pin, kind, name, secret_sha256 } = settled;
     let identity = identity_in(&answer, pin, kind, key_pem)?;
+    refuse_compromised(state_dir, pin)?;
     // If interrupted between the two files, the enrolment starts over instead of mixing old and new.
     State::forget(state_dir)?;
+    authorities::settle(state_dir, answer.authorities.as_ref())?;
     identity.save(&identity_path(state_dir))?;
     let state = State {
         version: STATE_VERSION,
@@ -336,6 +345,10 @@ pub fn settle(answer: Answer, key_pem: &str, settled: Settled, state_dir: &Path)
     // If this fails, all that remains is a second copy of the stored key.
     let _ = fs::remove_file(state_dir.join(PENDING_FILE));
     Ok(state)
+}
+
+fn refuse_compromised(dir: &Path, pin: Pin) -> Result<(), Error> {
+    authorities::replacement_of(dir, pin)?.map_or(Ok(()), |_| Err(Error::Compromised))
 }
 
 /// Verifies an answer, and combines its certificate with the key.
@@ -384,6 +397,9 @@ pub struct Answer {
     /// The trust anchors.
     #[serde(deserialize_with = "anchors")]
     pub anchors: Anchors,
+    /// The history of the certificate authorities; none before cluster version 4.
+    #[serde(default)]
+    pub authorities: Option<Authorities>,
     /// The trust domain.
     pub trust_domain: String,
     /// The cluster's ID, hex.
@@ -443,20 +459,22 @@ async fn ask<A: DeserializeOwned>(web: &str, pin: Pin, time: &TimeSource, path: 
     serde_json::from_slice(&bytes).map_err(Error::invalid_json)
 }
 
-/// Gets a certificate for a new key from the web listener at `web`, using the certificate of `old`, even if it has
-/// recently expired.
+/// Gets a certificate for `key_pem` from the web listener at `web`, using the certificate of `old`, even if it has
+/// recently expired. `known` is the serial of the newest stored authority.
 ///
 /// **Errors**: if no listener of this cluster can be reached, it refuses, or its answer does not verify.
 pub(crate) async fn renew(
     web: &str,
     anchors: &Anchors,
     old: &Identity,
+    key_pem: &str,
+    known: u64,
     clock: &SignedClock,
 ) -> Result<Identity, Error> {
-    let (key, csr) = tls::new_key_and_csr()?;
+    let csr = tls::csr_knowing(key_pem, known)?;
     let body = serde_json::to_string(&Renewal::new(old, csr)?).map_err(|error| Error::Answer(error.to_string()))?;
     let renewed: Renewed = ask(web, anchors.pin(), &clock.source(), renewal::PATH, &body).await?;
-    let new = Identity::from_pem(&format!("{}{}", renewed.chain_pem, *key))?;
+    let new = Identity::from_pem(&format!("{}{key_pem}", renewed.chain_pem))?;
     let id = old.peer().map_err(trust::Error::from)?.id;
     trust::verify_own(anchors, new.chain(), &id, clock.now_ms())?;
     Ok(new)
@@ -503,9 +521,13 @@ pub fn refusal(status: u16, bytes: &[u8]) -> Error {
     Error::Refused { status, code: problem.code, detail: detail.unwrap_or_else(|| "no reason given".to_owned()) }
 }
 
-/// Checks that the anchors match the pin, that the chain ends at them, and that the ID is of the requested kind.
+/// Adds the history to the anchors. Checks that they match the pin, that the chain ends at them, and
+/// that the ID is of the requested kind.
 fn verify(answer: &Answer, pin: Pin, kind: Kind) -> Result<Vec<CertificateDer<'static>>, Error> {
-    if answer.anchors.pin() != pin {
+    if let Some(history) = &answer.authorities {
+        answer.anchors.set(history).map_err(trust::Error::from)?;
+    }
+    if !answer.anchors.answers_to(pin) {
         return Err(Error::WrongAnchors);
     }
     if answer.spiffe.kind() != kind || answer.spiffe.trust_domain() != answer.anchors.trust_domain() {

@@ -5,6 +5,7 @@
 //! This crate does not know what the streams are used for: that is up to connector, client and agent.
 
 pub mod allow;
+pub mod authorities;
 mod checkpoint;
 pub mod clock;
 pub mod contact;

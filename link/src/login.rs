@@ -68,6 +68,12 @@ impl Server {
         Self { web, pin: Some(pin) }
     }
 
+    /// Replaces a pin that the machine in `dir` knows to be compromised, such as one that is still in its configuration.
+    pub fn for_machine(self, dir: &std::path::Path) -> Result<Self, Error> {
+        let Some(pin) = self.pin else { return Ok(self) };
+        Ok(Self::pinned(self.web, crate::authorities::replacement_of(dir, pin)?.unwrap_or(pin)))
+    }
+
     /// `host:port`.
     pub fn web(&self) -> &str {
         &self.web

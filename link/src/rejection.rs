@@ -21,6 +21,8 @@ pub enum Rejection {
     Removed,
     /// Not in the cluster's state.
     Unknown,
+    /// The authority that signed its certificate has expired.
+    AuthorityExpired,
 }
 
 impl Rejection {
@@ -35,6 +37,7 @@ impl Rejection {
             "restored" => Some(Self::Held),
             "removed" => Some(Self::Removed),
             "unknown_id" | "unknown_certificate" => Some(Self::Unknown),
+            "authority_expired" => Some(Self::AuthorityExpired),
             _ => None,
         }
     }
@@ -47,6 +50,9 @@ impl Rejection {
             Self::RolledBack => "the cluster was rolled back to an earlier state and admits nobody (SE0150): an \
                  administrator must run `selvedge cluster recover --rolled-back` on a broker"
                 .to_owned(),
+            Self::AuthorityExpired => {
+                "the cluster's certificate authority (CA) has expired: an administrator must renew it".to_owned()
+            }
             Self::Revoked => format!("this {kind} was revoked: enrol it again"),
             Self::Disabled => format!("this {kind} is disabled: an administrator can enable it again"),
             Self::Superseded => {

@@ -29,7 +29,7 @@ impl Retirement {
         let old = &self.state;
         let are_devices = [old, new].iter().all(|state| state.kind == EnrolKind::Device.as_str());
         if are_devices
-            && old.anchors.pin() == new.anchors.pin()
+            && new.anchors.has_had(old.anchors.pin())
             && old.id != new.id
             // Under another name it may be a clone, whose original still uses the entry.
             && old.name == new.name

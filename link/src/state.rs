@@ -131,7 +131,7 @@ impl std::fmt::Debug for State {
 }
 
 impl State {
-    /// Reads `state.json` from a directory.
+    /// Reads `state.json` from a directory, along with the history of the certificate authorities.
     ///
     /// **Errors**: [`Error::NotEnrolled`] if the file does not exist; never [`Error::InUse`].
     pub fn load(dir: &Path) -> Result<Self, Error> {
@@ -156,6 +156,10 @@ impl State {
         })?;
         if state.version != STATE_VERSION {
             return Err(malformed(format!("version {} is not supported by this build", state.version)));
+        }
+        // An earlier build leaves the history behind when it enrols the directory with another cluster.
+        if let Some(history) = crate::authorities::load(dir)?.filter(|it| it.cluster_id == state.anchors.cluster_id()) {
+            state.anchors.set(&history).map_err(|error| malformed(error.to_string()))?;
         }
         Ok(state)
     }
@@ -269,7 +273,7 @@ impl Store {
     }
 }
 
-fn remove(path: &Path) -> Result<(), Error> {
+pub(crate) fn remove(path: &Path) -> Result<(), Error> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(file_error(path, error)),
         _ => Ok(()),
@@ -281,7 +285,7 @@ fn damaged(path: &Path, reason: String) -> Error {
     Error::Damaged { path: path.display().to_string(), reason, state }
 }
 
-fn file_error(path: &Path, source: io::Error) -> Error {
+pub(crate) fn file_error(path: &Path, source: io::Error) -> Error {
     Error::File { path: path.display().to_string(), source }
 }
 

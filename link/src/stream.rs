@@ -24,7 +24,7 @@ use selvedge_proto::control::{
 };
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::hello::Ticket;
-use selvedge_proto::identity::Kind;
+use selvedge_proto::identity::{Authorities, Kind};
 use selvedge_proto::liveness::REST_MAX;
 use selvedge_proto::outbound::Connected;
 use selvedge_proto::{identity, tls};
@@ -40,6 +40,7 @@ use tonic::Streaming;
 use tonic::transport::{Channel, Endpoint};
 use tracing::{info, warn};
 
+use crate::authorities::Revision;
 use crate::end::{End, Fence, PROTOCOL, Told};
 use crate::pulse::{Beat, Pulse};
 use crate::rejection::Rejection;
@@ -223,6 +224,10 @@ impl Resolved {
 pub struct Link {
     /// The broker at the other end.
     pub broker: Broker,
+    /// The serial of the certificate authority that certified that broker.
+    pub authority: u64,
+    /// The same for the certificate that this end has presented.
+    pub(crate) own_authority: u64,
     /// Until when that broker's lease is known to last.
     pub fence: Arc<Fence>,
     /// Sessions can move to it.
@@ -269,7 +274,9 @@ impl Link {
         broker: Broker,
         tickets_wanted: usize,
     ) -> Result<(Arc<Self>, Inbound), Error> {
+        let own_authority = end.authority();
         let Connected { stream: (stream, rtt), way, next } = end.connect(&broker).await?;
+        let authority = tls::peer_of(stream.get_ref().1)?.authority;
         let route = Route::to(next);
         let (outbox, messages) = mpsc::channel(OUTBOX);
         let way = if way.is_direct() { String::new() } else { way.to_string() };
@@ -293,6 +300,8 @@ impl Link {
         let (inbound, hello) = timeout(HELLO_TIMEOUT, attach).await.map_err(|_| Error::Silent)??;
         let link = Self {
             fence: end.fence(broker.node),
+            authority,
+            own_authority,
             resumes: hello.features.iter().any(|it| it == selvedge_proto::feature::RESUME),
             keeps_direct: hello.features.iter().any(|it| it == selvedge_proto::feature::KEEPS_DIRECT),
             way,
@@ -316,6 +325,9 @@ impl Link {
             pending: Mutex::new(Some(BTreeMap::new())),
             renewal: Mutex::new(None),
         };
+        if end.is_compromised(authority) {
+            return Err(Error::Closed);
+        }
         Ok((Arc::new(link), inbound))
     }
 
@@ -323,9 +335,12 @@ impl Link {
     pub async fn serve(self: &Arc<Self>, end: &Arc<End>, mut inbound: Inbound, events: Option<&Events>) -> Error {
         self.tell(events, Event::Attached).await;
         self.ask_for_tickets();
-        let error = match self.run(end, &mut inbound, events).await {
-            Ok(()) => Error::Closed,
-            Err(error) => error,
+        let mut emergencies = end.compromised_below.subscribe();
+        let compromised = async { emergencies.wait_for(|below| self.authority < *below).await.is_ok() };
+        let error = tokio::select! {
+            biased;
+            true = compromised => Error::Closed,
+            ended = self.run(end, &mut inbound, events) => ended.err().unwrap_or(Error::Closed),
         };
         self.close();
         // Dropping the senders cancels every pending request.
@@ -493,11 +508,15 @@ impl Link {
             Message::HostRules(rules) => self.tell(events, Event::Rules(rules)).await,
             Message::HostReportAnswer(answer) => self.answer(answer.request, Answer::Stored(answer.stored)),
             Message::VisitAnswer(answer) => self.answer(answer.request, Answer::Visit(Box::new(answer))),
-            Message::PortalSettings(settings) => end.take_portal_settings(settings),
+            Message::PortalSettings(settings) => end.take_portal_settings(settings, self.authority),
             Message::Tickets(tickets) => {
                 self.keep(&tickets.tickets);
                 self.tell(events, Event::Tickets).await;
             }
+            Message::Authorities(bytes) => match Authorities::from_bytes(&bytes) {
+                Ok(history) => end.take_authorities(&history),
+                Err(error) => warn!(%error, "rejected malformed certificate authorities"),
+            },
             Message::Brokers(brokers) => end.take_brokers(&brokers),
             Message::Checkpoint(signed) => end.checkpoints.keep(&signed, &self.shown_checkpoint),
             Message::KnockKeys(keys) => end.take_knock_keys(&keys),
@@ -623,7 +642,8 @@ impl Link {
 
     /// Requests a certificate for a new key and starts using it.
     pub(crate) async fn renew(&self, end: &Arc<End>, within: Duration) -> Result<(), Error> {
-        let (key_pem, csr) = tls::new_key_and_csr()?;
+        let revision = end.stored_revision();
+        let (key_pem, csr) = tls::new_key_and_csr_knowing(Revision::known(revision))?;
         let (sender, receiver) = oneshot::channel();
         *self.renewal.lock() = Some(sender);
         self.send(from_end::Message::Renew(Renew { csr })).await?;
@@ -636,6 +656,7 @@ impl Link {
             .map_err(|error| Error::Renewal(error.to_string()))?;
         let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).map_err(|_| tls::Error::Pem("no private key"))?;
         end.take_identity(tls::Identity::new(chain, key)?, renewed.grant)?;
+        end.acknowledge(revision);
         Ok(())
     }
 

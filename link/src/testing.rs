@@ -9,12 +9,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use prost::Message as _;
 use rcgen::{
-    BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, SanType, SigningKey as _,
-    date_time_ymd,
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, SanType,
+    SigningKey as _, date_time_ymd,
 };
 use rustls_pki_types::PrivateKeyDer;
 use selvedge_proto::control::{Broker, BrokerList, Brokers, Position};
-use selvedge_proto::identity::{Anchors, Kind, Role, SpiffeId};
+use selvedge_proto::identity::{
+    self, Anchors, Authorities, Authority, History, Kind, Role, SpiffeId, Succession, authority_name,
+};
 use selvedge_proto::tls::Identity;
 use socket2::{Domain, Socket, Type};
 
@@ -48,9 +50,13 @@ pub fn silent() -> (impl Sized, SocketAddr) {
 }
 
 pub(crate) const TRUST_DOMAIN: &str = "corp.example";
+const CLUSTER_ID: [u8; 16] = [7; 16];
 
 pub struct Cluster {
     pub anchors: Anchors,
+    /// Ends with this authority.
+    pub history: History,
+    root: Issuer<'static, KeyPair>,
     /// In the order of [`Role::ALL`].
     authorities: Vec<Issuer<'static, KeyPair>>,
 }
@@ -58,16 +64,43 @@ pub struct Cluster {
 impl Cluster {
     #[expect(clippy::new_without_default, reason = "each has new keys")]
     pub fn new() -> Self {
+        Self::with_serial(0)
+    }
+
+    /// The next authority, under a new root. If it `is_endorsed`, this one's root has signed it.
+    pub fn successor(&self, is_endorsed: bool, compromised_since_ms: Option<u64>) -> Self {
+        let follows = self.history.newest().serial;
+        let next = Self::with_serial(follows + 1);
+        let mut authority = next.history.newest().clone();
+        let bytes = authority.succession_bytes(CLUSTER_ID, follows, compromised_since_ms);
+        let by_root = is_endorsed.then(|| self.root.key().sign(&bytes).unwrap());
+        let by_itself = next.authorities[0].key().sign(&bytes).unwrap();
+        authority.succession = Some(Succession { follows, compromised_since_ms, by_root, by_itself });
+        Self { history: self.history.followed_by(authority).unwrap(), ..next }
+    }
+
+    fn with_serial(serial: u64) -> Self {
+        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let root_certificate = params.self_signed(&key).unwrap().der().clone();
+        let root = Issuer::new(params, key);
         let mut authorities = Vec::new();
-        let certificates = Role::ALL.map(|_| {
+        let certificates = Role::ALL.map(|role| {
             let mut params = CertificateParams::default();
             params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+            params.distinguished_name.push(DnType::CommonName, authority_name(CLUSTER_ID, role, serial));
             let key = KeyPair::generate().unwrap();
-            let certificate = params.self_signed(&key).unwrap().der().clone();
+            let certificate = params.signed_by(&key, &root).unwrap().der().clone();
             authorities.push(Issuer::new(params, key));
             certificate
         });
-        Self { anchors: Anchors::new([7; 16], TRUST_DOMAIN, certificates).unwrap(), authorities }
+        let history = History::first(CLUSTER_ID, Authority::new(serial, root_certificate, certificates.clone()));
+        Self { anchors: Anchors::new(CLUSTER_ID, TRUST_DOMAIN, certificates).unwrap(), history, root, authorities }
+    }
+
+    /// A history as signed by an issuer.
+    pub fn announce(&self, history: &History) -> Authorities {
+        history.clone().sign(|bytes| Ok::<_, identity::Error>(self.authorities[0].key().sign(bytes).unwrap())).unwrap()
     }
 
     /// A broker list as signed by an issuer.

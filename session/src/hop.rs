@@ -12,6 +12,7 @@ use selvedge_link::dial;
 use selvedge_link::hop_socket::HopSocket;
 use selvedge_link::seldom::seldom;
 use selvedge_proto::frame::{FRAME_BYTES_MAX, Frame, SessionCode};
+use selvedge_proto::identity::authority_of;
 use selvedge_proto::os::raw_socket;
 use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
@@ -28,6 +29,8 @@ pub(super) struct Hop {
     hop: Box<TlsStream<HopSocket>>,
     /// Completes when the hop is dead; `None` after that. The mutex only makes the hop `Sync`.
     dying: Option<Mutex<Pin<Box<dyn Future<Output = io::Error> + Send>>>>,
+    /// The serial of the certificate authority that certified the connector.
+    authority: u64,
     pub(super) session: u128,
     /// Set if it may become a spare.
     pub(super) name: Option<HopName>,
@@ -48,7 +51,10 @@ enum Opening {
 
 impl Hop {
     pub(super) fn new(hop: TlsStream<HopSocket>, session: u128, contact: watch::Receiver<Contact>) -> Self {
+        let leaf = hop.get_ref().1.peer_certificates().and_then(|chain| chain.first());
         let new = Self {
+            // In doubt the oldest, which every emergency rotation distrusts.
+            authority: leaf.and_then(|leaf| authority_of(leaf).ok()).unwrap_or(0),
             hop: Box::new(hop),
             dying: None,
             session,
@@ -63,7 +69,14 @@ impl Hop {
     }
 
     pub(super) fn for_session(mut self, session: u128, contact: watch::Receiver<Contact>) -> Self {
-        self.dying = Some(Mutex::new(Box::pin(seldom(contact::dead(contact, raw_socket(self.tcp()))))));
+        let (socket, authority) = (raw_socket(self.tcp()), self.authority);
+        let dying = async move {
+            tokio::select! {
+                error = contact::compromised(contact.clone(), authority) => error,
+                error = contact::dead(contact, socket) => error,
+            }
+        };
+        self.dying = Some(Mutex::new(Box::pin(seldom(dying))));
         self.session = session;
         self.opening = Opening::Awaited(Vec::new());
         self

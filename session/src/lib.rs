@@ -56,7 +56,7 @@ use selvedge_link::state::{self, State, identity_path};
 use selvedge_proto::cause;
 use selvedge_proto::control::Zones;
 use selvedge_proto::frame::Transport;
-use selvedge_proto::identity::{Anchors, Kind, SpiffeId};
+use selvedge_proto::identity::{AUTHORITIES_FILE, Kind, SpiffeId};
 use selvedge_proto::tls::{self, Identity};
 use selvedge_types::name::Host;
 use serde::{Deserialize, Serialize};
@@ -119,7 +119,6 @@ pub struct Client(
 struct Inner {
     options: Options,
     spiffe: SpiffeId,
-    anchors: Arc<Anchors>,
     source: Mutex<Source>,
     hop: Mutex<HopTls>,
     contacts: contacts::Contacts,
@@ -171,11 +170,10 @@ impl Source {
     }
 }
 
-/// TLS for opening end-to-end handshakes, built from the identity in use, or for a guest from its file as of `modified`.
+/// TLS for opening end-to-end handshakes, built from the identity in use, or for a guest from its files as of `modified`.
 struct HopTls {
     identity: Arc<Identity>,
-    modified: Option<SystemTime>,
-    checked: Instant,
+    modified: [Option<SystemTime>; 2],
     connector: TlsConnector,
 }
 
@@ -226,15 +224,14 @@ impl Client {
         source: Source,
         shutdown: CancellationToken,
     ) -> Result<Self, Error> {
-        let (anchors, turns) = (Arc::new(state.anchors), Turns::default());
-        let hop = HopTls::load(&options.state_dir, &anchors, &source)?;
+        let turns = Turns::default();
+        let hop = HopTls::load(&options.state_dir, &source)?;
         let (source, hop) = (Mutex::new(source), Mutex::new(hop));
         let (spiffe, finding) = (state.spiffe, tokio::sync::Mutex::default());
         Ok(Self(
             Arc::new(Inner {
                 options,
                 spiffe,
-                anchors,
                 source,
                 hop,
                 contacts: contacts::Contacts::default(),
@@ -487,37 +484,38 @@ impl Client {
         }
     }
 
-    /// TLS for opening end-to-end handshakes; reloaded after the certificate was renewed.
+    /// TLS for opening end-to-end handshakes; reloaded after the certificate or its authorities have changed.
     fn hop_connector(&self) -> Result<TlsConnector, Error> {
         let mut hop = self.0.hop.lock();
-        let is_renewed = self.own().is_ok_and(|own| !Arc::ptr_eq(&own.end.identity.load(), &hop.identity));
-        if is_renewed || hop.checked.elapsed() > Duration::from_secs(1) {
-            hop.checked = Instant::now();
-            if is_renewed || modified(&self.0.options.state_dir) != hop.modified {
-                let source = self.0.source.lock().clone();
-                *hop = HopTls::load(&self.0.options.state_dir, &self.0.anchors, &source)?;
-            }
+        let source = self.0.source.lock().clone();
+        let is_current = match &source {
+            Source::Own(own) => Arc::ptr_eq(&own.end.identity.load(), &hop.identity),
+            Source::Guest => modified(&self.0.options.state_dir) == hop.modified,
+        };
+        if !is_current {
+            *hop = HopTls::load(&self.0.options.state_dir, &source)?;
         }
         Ok(hop.connector.clone())
     }
 }
 
 impl HopTls {
-    fn load(dir: &Path, anchors: &Arc<Anchors>, source: &Source) -> Result<Self, Error> {
+    fn load(dir: &Path, source: &Source) -> Result<Self, Error> {
         let modified = modified(dir);
-        let (identity, clock) = match source {
-            Source::Own(own) => (own.end.identity.load_full(), own.end.clock.clone()),
+        let (identity, anchors, clock) = match source {
+            Source::Own(own) => (own.end.identity.load_full(), own.end.anchors.clone(), own.end.clock.clone()),
             Source::Guest => {
                 let clock = SignedClock::default();
-                clock.hear(stored_brokers(&State::load(dir)?).map_or(0, |brokers| brokers.time_ms));
-                (Arc::new(Identity::load(&identity_path(dir))?), clock)
+                let state = State::load(dir)?;
+                clock.hear(stored_brokers(&state).map_or(0, |brokers| brokers.time_ms));
+                (Arc::new(Identity::load(&identity_path(dir))?), Arc::new(state.anchors), clock)
             }
         };
-        let config = tls::hop_client(&*identity, anchors, Vec::new(), None, &clock.source())?;
-        Ok(Self { identity, modified, checked: Instant::now(), connector: TlsConnector::from(Arc::new(config)) })
+        let config = tls::hop_client(&*identity, &anchors, Vec::new(), None, &clock.source())?;
+        Ok(Self { identity, modified, connector: TlsConnector::from(Arc::new(config)) })
     }
 }
 
-fn modified(dir: &Path) -> Option<SystemTime> {
-    std::fs::metadata(identity_path(dir)).and_then(|metadata| metadata.modified()).ok()
+fn modified(dir: &Path) -> [Option<SystemTime>; 2] {
+    [identity_path(dir), dir.join(AUTHORITIES_FILE)].map(|path| path.metadata().and_then(|it| it.modified()).ok())
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use selvedge_link::end::stored_brokers;
+use selvedge_link::authorities;
 use selvedge_link::enrol::{self, EnrolKind, Error, Settled};
 use selvedge_link::login::StepUp;
 use selvedge_link::login::{Finished, Options as SignIn, Prompt, Purpose, Server, Way, sign_in};
@@ -56,6 +56,10 @@ pub struct LoggedIn {
 /// **Durability**: as [`enrol::enrol`].
 pub async fn login(options: Options, prompt: impl Fn(Prompt<'_>)) -> Result<LoggedIn, Error> {
     let Options { state_dir, mut server, name, way, step_up } = options;
+    if State::load(&state_dir).is_ok_and(|state| state.kind == EnrolKind::Device.as_str()) {
+        catch_up(&state_dir).await;
+    }
+    server = server.map(|server| server.for_machine(&state_dir)).transpose()?;
     let known = match State::load(&state_dir) {
         Ok(state) if state.kind == EnrolKind::Device.as_str() => {
             let is_valid = enrol::is_valid(&state, &state_dir).await?;
@@ -112,13 +116,14 @@ pub async fn login(options: Options, prompt: impl Fn(Prompt<'_>)) -> Result<Logg
 ///
 /// **Errors**: the running client or the cluster could not be told. A client tells the cluster later.
 pub async fn logout(state_dir: &std::path::Path) -> Result<(), Error> {
-    let state = State::load(state_dir)?;
+    State::load(state_dir)?;
     let adopted = adopt(state_dir, None).await;
     // A full disk must not keep the cluster from being told now.
     if let Err(error) = private_file::replace(&state_dir.join(PENDING_FILE), b"") {
         tracing::warn!(%error, "cannot store the sign-out, so it will not be retried");
     }
-    let told = tell_cluster(state_dir, &state).await;
+    catch_up(state_dir).await;
+    let told = tell_cluster(state_dir, &State::load(state_dir)?).await;
     adopted?;
     told.map_err(|error| Error::NotTold(Box::new(error)))
 }
@@ -156,6 +161,13 @@ async fn tell_cluster(dir: &std::path::Path, state: &State) -> Result<(), Error>
     outcome
 }
 
+/// If this fails, so does the next request, which tells the user why.
+async fn catch_up(dir: &std::path::Path) {
+    if let Err(error) = Box::pin(authorities::catch_up(dir)).await {
+        tracing::warn!(%error, "cannot follow a change of the certificate authority (CA)");
+    }
+}
+
 /// Proves that this is the enrolled device.
 fn proof(dir: &std::path::Path) -> Result<Renewal, Error> {
     Ok(Renewal::new(&Identity::load(&identity_path(dir))?, Vec::new())?)
@@ -163,10 +175,8 @@ fn proof(dir: &std::path::Path) -> Result<Renewal, Error> {
 
 /// The web listeners that this device knows.
 fn servers(state: &State) -> Vec<Server> {
-    let brokers = stored_brokers(state).map(|list| list.brokers).unwrap_or_default();
-    let others = brokers.into_iter().map(|broker| broker.web).filter(|web| !web.is_empty() && *web != state.web);
     let pin = state.anchors.pin();
-    std::iter::once(state.web.clone()).chain(others).map(|web| Server::pinned(web, pin)).collect()
+    authorities::web_listeners(state).into_iter().map(|web| Server::pinned(web, pin)).collect()
 }
 
 /// The first web listener that can be reached.

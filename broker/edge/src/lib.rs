@@ -149,6 +149,8 @@ pub struct Edge {
     knocks: knock::Knocks,
     checkpoint: watch::Sender<server::checkpoint::Newest>,
     renewals: pace::Pace,
+    /// Renewals that a change of the certificate authority calls for, by the serial of the old certificate.
+    rotations: pace::Pace<String>,
     reports: pace::Pace,
     logos: pace::Pace,
     sightings: sightings::Pending,
@@ -225,6 +227,7 @@ impl Edge {
             knocks: knock::Knocks::default(),
             checkpoint: watch::Sender::new(None),
             renewals: pace::Pace::new(control::RENEWAL_INTERVAL_MIN),
+            rotations: pace::Pace::new(control::RENEWAL_INTERVAL_MIN),
             reports: pace::Pace::new(posture::REPORT_INTERVAL_MIN),
             logos: pace::Pace::new(branding::LOGO_INTERVAL_MIN),
             sightings: sightings::Pending::default(),

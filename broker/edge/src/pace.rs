@@ -7,21 +7,21 @@ use parking_lot::Mutex;
 use selvedge_domain::Id;
 
 /// Which ends did something recently.
-pub(super) struct Pace {
+pub(super) struct Pace<K = Id> {
     interval: Duration,
-    last: Mutex<BTreeMap<Id, Instant>>,
+    last: Mutex<BTreeMap<K, Instant>>,
     /// When old entries were last removed.
     swept: Mutex<Instant>,
 }
 
-impl Pace {
+impl<K: Ord> Pace<K> {
     /// At most once in each `interval`.
     pub(super) fn new(interval: Duration) -> Self {
         Self { interval, last: Mutex::default(), swept: Instant::now().into() }
     }
 
     /// Returns true if the end may do it now.
-    pub(super) fn begin(&self, subject: Id, now: Instant) -> bool {
+    pub(super) fn begin(&self, subject: K, now: Instant) -> bool {
         let (mut last, mut swept) = (self.last.lock(), self.swept.lock());
         let is_recent = |at: &Instant| now.duration_since(*at) < self.interval;
         if !is_recent(&swept) {
@@ -36,7 +36,7 @@ impl Pace {
     }
 
     /// Lets the end try again at once.
-    pub(super) fn failed(&self, subject: Id) {
+    pub(super) fn failed(&self, subject: K) {
         self.last.lock().remove(&subject);
     }
 }

@@ -9,6 +9,7 @@ use selvedge_broker::config::{Config, Sources, Valid};
 use selvedge_broker::node;
 use selvedge_link::login::Server;
 use selvedge_proto::http_client;
+use selvedge_proto::identity::{Authorities, Authority, Pin};
 use serde_json::json;
 
 use super::checks;
@@ -84,11 +85,18 @@ pub(super) async fn prepare(
     Ok(config)
 }
 
+/// The pins that this broker's cluster has had; empty before cluster version 4.
+pub(super) fn pins(config: &Valid) -> anyhow::Result<Vec<Pin>> {
+    let history = Authorities::load(&config.node_dir()).context("cannot read the broker's certificate authorities")?;
+    Ok(history.iter().flat_map(|history| &history.all).map(Authority::pin).collect())
+}
+
 pub(super) async fn join(files: &mut Files, token: &JoinToken, config: &Valid) -> anyhow::Result<()> {
     match node::pin(config)? {
         Some(pin) => {
             let dir = config.data_dir.display();
-            ensure!(pin == token.secret.pin(), "`{dir}` holds a broker of another cluster");
+            let is_own = pin == token.secret.pin() || pins(config)?.contains(&token.secret.pin());
+            ensure!(is_own, "`{dir}` holds a broker of another cluster");
             output::line(format_args!(
                 "this broker has joined before, so the token is not used. If it was removed since, stop it and move `{dir}` away"
             ))?;

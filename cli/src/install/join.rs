@@ -163,7 +163,9 @@ pub async fn join(args: Join) -> anyhow::Result<ExitCode> {
     let given = json!({ "allow": some(args.allow), "interfaces": some(args.interface), "certificates": certificates });
     let service = Service::of(token.kind);
     let earlier = State::load(&service.state()).ok();
-    if earlier.as_ref().is_some_and(|state| state.anchors.pin() != token.secret.pin()) {
+    if let Some(state) = &earlier
+        && !selvedge_link::authorities::is_own_cluster(state, token.secret.pin()).await
+    {
         return Err(service.of_another_cluster());
     }
     configure(&mut files, token.kind, given)?;

@@ -22,6 +22,11 @@ pub(super) async fn sign_in(cluster: &str, pin: Option<Pin>, name: Option<String
     service.check(&[])?;
     files.expect(&service.state());
     if let Ok(state) = state::State::load(&service.state()) {
+        // After an emergency rotation that this device has missed, its own cluster no longer matches its pin.
+        if let Ok(Some(history)) = https::authorities(server.web()).await {
+            // Another cluster's history changes nothing, and that cluster is refused below.
+            let _ = state.anchors.update(&history);
+        }
         server = Server::pinned(server.web().to_owned(), state.anchors.pin());
         let answer = server.ask::<Value>("/enrol/v1/site", &Value::Null).await;
         match answer {

@@ -25,9 +25,9 @@ mod welcome;
 
 pub use join::{Join, join};
 pub use leave::{Leave, leave, retire_replaced};
-pub use service::installed;
 #[cfg(feature = "broker")]
 pub use service::{broker_uid, machine_services};
+pub use service::{enrolled_dirs, installed};
 #[cfg(feature = "broker")]
 pub use set_aside::SetAside;
 #[cfg(feature = "broker")]

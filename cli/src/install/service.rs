@@ -242,6 +242,13 @@ pub fn installed() -> Vec<(&'static str, &'static str)> {
     services.iter().filter(|it| it.config().exists() || it.state().exists()).map(|it| (it.role, state(it))).collect()
 }
 
+/// The state directories of this machine's enrolled services, including those that this user cannot read.
+pub fn enrolled_dirs() -> Vec<PathBuf> {
+    let dirs =
+        [Kind::Connector, Kind::Gateway, Kind::Agent, Kind::Portal, Kind::Device].map(|it| Service::of(it).state());
+    dirs.into_iter().filter(|dir| selvedge_link::state::identity_path(dir).try_exists().unwrap_or(true)).collect()
+}
+
 /// The ID of the user that systemd runs the broker as.
 #[cfg(feature = "broker")]
 pub fn broker_uid() -> Option<u32> {

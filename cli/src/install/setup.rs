@@ -232,11 +232,16 @@ pub(super) fn save_context(config: &Valid, pin: Pin, token: &str) -> anyhow::Res
     output::line(format_args!("saved the owner's token in the context `{name}`"))
 }
 
-/// Makes this cluster's contexts try the broker's present name first, in case the server was renamed.
+/// Gives this cluster's contexts the present pin and name, in case the CA was rotated or the server renamed.
 fn add_endpoint(config: &Valid, pin: Pin) -> anyhow::Result<()> {
     let endpoint = endpoint(config)?;
     let mut stored = Contexts::load()?;
     let mut has_changed = false;
+    let pins = broker::pins(config)?;
+    for context in stored.contexts.values_mut().filter(|it| it.pin != pin && pins.contains(&it.pin)) {
+        context.pin = pin;
+        has_changed = true;
+    }
     for context in stored.contexts.values_mut().filter(|it| it.pin == pin && !it.endpoints.contains(&endpoint)) {
         context.endpoints.insert(0, endpoint.clone());
         has_changed = true;

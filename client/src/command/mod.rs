@@ -48,6 +48,14 @@ pub enum Command {
         #[command(flatten)]
         seat: StateDir,
     },
+    /// Trust the cluster's new certificate authority (CA), if an administrator has replaced it without the root key
+    Trust {
+        /// Fingerprint of the new CA, from your administrator
+        #[arg(value_name = "FINGERPRINT")]
+        fingerprint: Pin,
+        #[command(flatten)]
+        seat: StateDir,
+    },
     /// List the applications that you can use or request
     #[command(aliases = ["list", "ls", "applications"], after_help = ASKS_UP)]
     Apps {
@@ -347,6 +355,12 @@ async fn act(command: Command, context: Option<&str>) -> anyhow::Result<ExitCode
             let dir = enrolled_state_dir(seat.state, &seat.profile.name)?;
             client::logout(&dir).await?;
             output::line("signed out")?;
+            Ok(ExitCode::SUCCESS)
+        }
+        Command::Trust { fingerprint, seat } => {
+            let dir = enrolled_state_dir(seat.state, &seat.profile.name)?;
+            selvedge_link::authorities::trust(&dir, fingerprint).await?;
+            output::line(format_args!("this client now trusts the CA {fingerprint}"))?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Connect { target: (host, port), listen, grace, udp, seat } => {

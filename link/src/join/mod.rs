@@ -14,6 +14,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use selvedge_proto::cause;
+use selvedge_proto::control::KnockKeys;
 use selvedge_proto::join::{Credential, JOIN_PATH, JoinRequest, LEAVE, LEAVE_PATH};
 use selvedge_proto::renewal::Renewal;
 use selvedge_proto::tls::{self, Identity};
@@ -25,6 +26,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{error, info, warn};
 use zeroize::Zeroizing;
 
+use crate::authorities::Revision;
 use crate::end::{End, stored_brokers};
 use crate::enrol::{self, Answer, EnrolKind, Error, Settled};
 use crate::login::Server;
@@ -114,6 +116,7 @@ pub async fn join(
     let server = settings.server()?;
     prepare_dir(dir)?;
     let _lock = Lock::take(dir)?;
+    let server = server.for_machine(dir)?;
     if let Some(state) = State::load(dir).ok().filter(|state| state.secret_sha256 != JOINED_FILE)
         && enrol::is_valid(&state, dir).await?
     {
@@ -158,11 +161,11 @@ async fn attempt(
     dir: &Path,
 ) -> Result<State, Error> {
     let mut key = key(dir, false)?;
-    let JoinAnswer { enrolled, life_ms } = match exchange(server, settings, kind, name, &key).await {
+    let JoinAnswer { enrolled, life_ms } = match exchange(server, settings, kind, name, &key, 0).await {
         // The directory has joined by another rule before, or as somebody else.
         Err(Error::Refused { status: 409, .. }) => {
             key = self::key(dir, true)?;
-            exchange(server, settings, kind, name, &key).await?
+            exchange(server, settings, kind, name, &key, 0).await?
         }
         answer => answer?,
     };
@@ -181,8 +184,9 @@ async fn exchange(
     kind: EnrolKind,
     name: &str,
     key: &str,
+    known_authority: u64,
 ) -> Result<JoinAnswer, Error> {
-    let (credential, csr) = (settings.credential().await?, STANDARD.encode(tls::csr(key)?));
+    let (credential, csr) = (settings.credential().await?, STANDARD.encode(tls::csr_knowing(key, known_authority)?));
     let request = JoinRequest { credential, kind: kind.to_string(), name: name.to_owned(), csr };
     server.ask(JOIN_PATH, &json!(request)).await.map_err(|error| match error {
         Error::Refused { status: 404, .. } => Error::Join("this cluster is too old for join rules".to_owned()),
@@ -243,19 +247,31 @@ pub(crate) async fn keep(end: Arc<End>, mut joined: Joined) {
 }
 
 /// Returns the life of the renewed identity.
-async fn renew(end: &Arc<End>, joined: &Joined) -> Result<u64, Error> {
+pub(crate) async fn renew(end: &Arc<End>, joined: &Joined) -> Result<u64, Error> {
     let (pin, key) = (end.anchors.pin(), key(end.dir(), false)?);
+    let revision = end.stored_revision();
+    let known = Revision::known(revision);
     let mut answer = Err(Error::NoCluster);
     for web in end.webs() {
-        answer = exchange(&Server::pinned(web, pin), &joined.settings, joined.kind, &end.name(), &key).await;
+        answer = exchange(&Server::pinned(web, pin), &joined.settings, joined.kind, &end.name(), &key, known).await;
         if !matches!(answer, Err(Error::Web(_) | Error::Refused { status: 500.., .. })) {
             break;
         }
     }
     let JoinAnswer { enrolled, life_ms } = answer?;
     let identity = enrol::identity_in(&enrolled, pin, joined.kind, &key)?;
+    if let Some(history) = &enrolled.authorities {
+        end.take_authorities(history);
+    }
+    // A pin also leads to successors that no root key has signed.
+    crate::trust::verify_own(&end.anchors, identity.chain(), &enrolled.spiffe, crate::clock::unix_ms())?;
     if enrolled.spiffe == end.spiffe {
+        if end.must_exchange() {
+            let keys = enrolled.knock_keys.iter().filter_map(|key| STANDARD.decode(key).ok()).collect();
+            end.take_knock_keys(&KnockKeys { keys });
+        }
         end.take_identity(identity, Vec::new())?;
+        end.acknowledge(revision);
     } else {
         end.replaced.cancel();
     }

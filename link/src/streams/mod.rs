@@ -1,6 +1,7 @@
 //! The control streams of a machine: to the best brokers, and to those that sessions need. [`crate::selection`] decides which.
 
 mod renewal;
+mod rotation;
 mod status;
 mod supervisor;
 

@@ -10,8 +10,10 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, info, warn};
 
+use super::rotation::Schedule;
 use super::{Links, renewal};
 use crate::clock::boot_ms;
+use crate::contact::Contact;
 use crate::join;
 use crate::roaming::Wakes;
 use crate::selection::{Action, Reason, Selector, View, WAKE};
@@ -24,6 +26,9 @@ pub(super) struct Supervisor {
     /// A renewal, or a request for the list of brokers; one at a time.
     upkeep: JoinSet<()>,
     renew_at: Instant,
+    rotation: Schedule,
+    /// A request for the certificate authorities. It is apart from `upkeep`, which a stolen broker could keep waiting.
+    fetch: JoinSet<()>,
     clocks: Wakes,
 }
 
@@ -39,13 +44,23 @@ impl Supervisor {
     pub(super) fn new(links: Arc<Links>) -> Self {
         let now = Instant::now();
         let selector = Selector::new(links.end.spiffe.kind(), now, rand::random());
-        Self { links, selector, tasks: JoinSet::new(), upkeep: JoinSet::new(), renew_at: now, clocks: Wakes::new() }
+        Self {
+            links,
+            selector,
+            tasks: JoinSet::new(),
+            upkeep: JoinSet::new(),
+            renew_at: now,
+            rotation: Schedule::new(),
+            fetch: JoinSet::new(),
+            clocks: Wakes::new(),
+        }
     }
 
     pub(super) async fn run(mut self) {
         let links = self.links.clone();
         let keep = |joined| AbortOnDropHandle::new(tokio::spawn(join::keep(links.end.clone(), joined)));
         let _keeper = links.end.joined.clone().map(keep);
+        let mut authorities = links.end.anchors.changes();
         loop {
             let pause = self.step(Instant::now());
             tokio::select! {
@@ -53,10 +68,12 @@ impl Supervisor {
                 biased;
                 () = links.shutdown.cancelled() => break,
                 Some(done) = self.tasks.join_next() => if let Ok(done) = done { self.finish(done) },
+                Ok(()) = authorities.changed() => self.authorities_changed(),
                 () = links.wake.notified() => {}
                 () = links.end.woken.notified(), if pause > WAKE => {}
                 () = links.end.brokers_changed() => {}
                 Some(_) = self.upkeep.join_next() => {}
+                Some(_) = self.fetch.join_next() => {}
                 () = sleep(pause) => {}
             }
         }
@@ -70,6 +87,7 @@ impl Supervisor {
 
     /// Returns how long the next step can wait.
     fn step(&mut self, now: Instant) -> Duration {
+        self.links.end.take_manual_trust();
         let list = self.links.end.brokers();
         let view = self.view(&list.brokers, now);
         let listed = |node: u64| {
@@ -82,14 +100,29 @@ impl Supervisor {
                 Action::Close(node, reason) => self.close(node, reason, view.has_slept),
             }
         }
+        let compromised_below = *self.links.end.compromised_below.borrow();
         for (node, new) in self.selector.contacts(&view, now) {
+            let new = Contact { compromised_below, ..new };
             let mut contacts = self.links.contacts.lock();
             contacts.entry(node).or_default().send_if_modified(|old| std::mem::replace(old, new) != new);
         }
+        self.rotation.rest = view.streams.iter().map(|it| it.rest).max().unwrap_or(self.rotation.rest);
         if self.upkeep.is_empty() {
             self.start_upkeep(now);
         }
+        if self.fetch.is_empty() && self.rotation.should_fetch(now) {
+            let end = self.links.end.clone();
+            self.fetch.spawn(async move { end.fetch_authorities().await });
+        }
         self.selector.pause(&view, now)
+    }
+
+    fn authorities_changed(&mut self) {
+        self.rotation.reset();
+        if self.links.end.is_compromised(self.links.end.authority()) {
+            // It may be talking to a stolen broker.
+            self.upkeep.abort_all();
+        }
     }
 
     fn view(&mut self, brokers: &[Broker], now: Instant) -> View {
@@ -128,10 +161,17 @@ impl Supervisor {
     }
 
     fn start_upkeep(&mut self, now: Instant) {
-        if now >= self.renew_at && renewal::is_possible(&self.links) {
+        let is_behind = renewal::is_behind(&self.links);
+        if !is_behind && !self.links.end.is_outdated() {
+            self.rotation.reset();
+        }
+        if is_behind && self.rotation.should_follow(now, self.links.end.must_exchange(), rand::random()) {
+            self.upkeep.spawn(renewal::follow_authorities(self.links.clone()));
+        } else if now >= self.renew_at && renewal::is_possible(&self.links) {
             self.renew_at = now + renewal::CHECK_INTERVAL;
             self.upkeep.spawn(renewal::renew_if_due(self.links.clone()));
         } else if self.selector.should_fetch_list(now) {
+            self.rotation.fetch_now(now);
             let end = self.links.end.clone();
             self.upkeep.spawn(async move {
                 match end.ask_for_brokers().await {
@@ -143,6 +183,12 @@ impl Supervisor {
     }
 
     fn finish(&mut self, done: Done) {
+        // Also while another stream is up: its broker may be a stolen one.
+        if let Done::Probed(_, _, Err(error)) | Done::NotAttached(_, error) = &done
+            && matches!(error, Error::Handshake(_) | Error::Transport(_) | Error::Status(_))
+        {
+            self.rotation.suspect(Instant::now(), rand::random());
+        }
         match done {
             Done::Probed(node, began, result) => {
                 let outcome = result.as_ref().copied().map_err(Error::failure);

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use futures::stream::{BoxStream, StreamExt as _};
 use selvedge_broker_audit::clipped;
 use selvedge_broker_core::overload::Level;
-use selvedge_domain::rows::Sighting;
+use selvedge_domain::rows::{Certificate, Sighting};
 use selvedge_domain::{Id, State};
 use selvedge_proto::control::from_broker::Message as Out;
 use selvedge_proto::control::from_end::Message as In;
@@ -14,7 +14,7 @@ use selvedge_proto::control::{
     self as wire, FromBroker, FromEnd, Hello, LeaseLeft, Ping, Pong, Renewed, Upgrade, control_server,
 };
 use selvedge_proto::feature::{
-    DIALLED_ADDRESS, KEEPS_DIRECT, RESTS, RESUME, RULES_IN_PARTS, STAYS_ATTACHED, WEB_APPLICATIONS_3,
+    AUTHORITIES, DIALLED_ADDRESS, KEEPS_DIRECT, RESTS, RESUME, RULES_IN_PARTS, STAYS_ATTACHED, WEB_APPLICATIONS_3,
 };
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::Kind;
@@ -94,9 +94,9 @@ async fn first_hello(incoming: &mut Streaming<FromEnd>) -> Option<Hello> {
 async fn serve(edge: Arc<Edge>, attached: Attached, subject: Id, mut incoming: Streaming<FromEnd>, out: Outbox) {
     let (connection, source) = (attached.connection.clone(), attached.source);
     match greet(&edge, attached, subject, &mut incoming, out).await {
-        Ok((end, can_rest, presence)) => {
+        Ok((end, features, presence)) => {
             tracing::debug!(end = %end.peer.id, %source, stream = end.number, "control stream attached");
-            run(&edge, &end, can_rest, presence, &mut incoming).await;
+            run(&edge, &end, features, presence, &mut incoming).await;
             detach(&edge, &end);
         }
         Err(why) => metrics::control_closed(why),
@@ -105,7 +105,14 @@ async fn serve(edge: Arc<Edge>, attached: Attached, subject: Id, mut incoming: S
     connection.cancel();
 }
 
-/// Exchanges hellos, attaches the end, and tells it what it needs. Also returns whether the end can rest, and
+/// What an end has announced that its stream supports.
+#[derive(Clone, Copy)]
+struct Features {
+    can_rest: bool,
+    follows_authorities: bool,
+}
+
+/// Exchanges hellos, attaches the end, and tells it what it needs. Also returns its features, and
 /// a client's presence.
 async fn greet(
     edge: &Arc<Edge>,
@@ -113,7 +120,7 @@ async fn greet(
     subject: Id,
     incoming: &mut Streaming<FromEnd>,
     out: Outbox,
-) -> Result<(Arc<End>, bool, Option<Presence>), &'static str> {
+) -> Result<(Arc<End>, Features, Option<Presence>), &'static str> {
     let hello = first_hello(incoming).await.ok_or("no_hello")?;
     let answer = |message| {
         // If the queue has no reader, the stream has ended.
@@ -205,7 +212,8 @@ async fn greet(
     let claimed = |text: &str| printable(text, Sighting::TEXT_BYTES_MAX);
     let presence =
         (kind == Kind::Client).then(|| Presence::new(edge, subject, claimed(&hello.platform), claimed(&hello.build)));
-    Ok((end, hello.features.iter().any(|it| it == RESTS), presence))
+    let has = |feature: &str| hello.features.iter().any(|it| it == feature);
+    Ok((end, Features { can_rest: has(RESTS), follows_authorities: has(AUTHORITIES) }, presence))
 }
 
 /// Makes a reported build safe to show in a terminal, and small enough to send to every broker each second.
@@ -253,12 +261,14 @@ fn detach(edge: &Arc<Edge>, end: &Arc<End>) {
 async fn run(
     edge: &Arc<Edge>,
     end: &Arc<End>,
-    can_rest: bool,
+    Features { can_rest, follows_authorities }: Features,
     mut presence: Option<Presence>,
     incoming: &mut Streaming<FromEnd>,
 ) {
     let mut lists = edge.brokers.subscribe();
     lists.mark_changed();
+    let mut authorities = edge.anchors.changes();
+    authorities.mark_changed();
     end.stale.notify_one();
     let (mut told, mut destinations) = (push::Told::default(), Destinations::default());
     let mut checkpoints = checkpoint::Feed::new(edge);
@@ -326,8 +336,13 @@ async fn run(
                 }
                 destinations.expire(edge, end);
             }
+            Ok(()) = authorities.changed(), if follows_authorities => told.refresh_authorities(edge, end),
             changed = lists.changed() => if changed.is_ok() {
                 let list = lists.borrow_and_update().clone();
+                // The end has to know the list's signer first.
+                if follows_authorities {
+                    told.refresh_authorities(edge, end);
+                }
                 if let Some(list) = list {
                     end.send(Out::Brokers(list));
                 }
@@ -485,7 +500,10 @@ fn hop_failed(edge: &Edge, end: &End, failed: &wire::HopFailed) {
 
 /// Certifies a new key of an attached end, and binds a person's login to that key.
 async fn renewal(edge: Arc<Edge>, end: Arc<End>, csr: Vec<u8>) {
-    let renewed = if edge.renewals.begin(end.subject, Instant::now()) {
+    let serial = &end.peer.serial;
+    let renewed = if follows_rotation(&edge, &end, &csr) && edge.rotations.begin(serial.clone(), Instant::now()) {
+        renew(&edge, &end, &csr).await.inspect_err(|_| edge.rotations.failed(serial.clone()))
+    } else if edge.renewals.begin(end.subject, Instant::now()) {
         let renewed = renew(&edge, &end, &csr).await;
         if renewed.is_err() {
             edge.renewals.failed(end.subject);
@@ -505,6 +523,17 @@ async fn renewal(edge: Arc<Edge>, end: Arc<End>, csr: Vec<u8>) {
     end.send(Out::Renewed(renewed));
 }
 
+/// Returns true if a renewal replaces a certificate that a change of the authorities has outdated. Each has one such
+/// renewal outside its holder's limit, which the instances of a workload share.
+fn follows_rotation(edge: &Edge, end: &End, csr: &[u8]) -> bool {
+    let row = edge.ground.state().row::<Certificate>(end.peer.serial.as_bytes());
+    let Some((row, history)) = row.zip(edge.anchors.authorities()) else { return false };
+    let newest = Some(history.newest().serial);
+    let is_revised = row.issued_ms < history.revision_ms && history.revision_ms <= edge.ground.now_ms();
+    let is_outdated = row.authority != history.signing().serial || row.knows != newest || is_revised;
+    is_outdated && !row.renewed && csr.len() <= CSR_BYTES_MAX && selvedge_proto::tls::known_authority(csr) == newest
+}
+
 async fn renew(edge: &Edge, end: &End, csr: &[u8]) -> Result<(Vec<Vec<u8>>, Vec<u8>), String> {
     let Some(issuer) = &edge.issuer else { return Err("this broker does not have the `issuer` role".into()) };
     if csr.len() > CSR_BYTES_MAX {
@@ -521,7 +550,7 @@ async fn renew(edge: &Edge, end: &End, csr: &[u8]) -> Result<(Vec<Vec<u8>>, Vec<
         .map_err(|_| "the certificate request was refused".to_owned())?;
     let of = crate::caller::standing::subject_of(end.kind(), end.subject);
     let of = of.ok_or_else(|| format!("a {} cannot renew its certificate here", end.kind()))?;
-    edge.ground.propose(issued.command(of)).await?;
+    edge.ground.propose(issued.command(of, Some(&end.peer.serial), &state)).await?;
     let grant = match end.login_grant() {
         // The same login, bound to the new key; nothing else changes.
         Some(grant) => {

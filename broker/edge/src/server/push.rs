@@ -1,4 +1,4 @@
-//! What ends are sent without asking: brokers, knock keys, logins, posture, rules.
+//! What ends are sent without asking: certificate authorities, brokers, knock keys, logins, posture, rules.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use selvedge_domain::state::{Table, TableSnapshot};
 use selvedge_proto::broker_list;
 use selvedge_proto::control::from_broker::Message as Out;
 use selvedge_proto::control::{Broker, BrokerList, Brokers, KnockKeys, LoginStatus};
-use selvedge_proto::identity::Kind;
+use selvedge_proto::identity::{Kind, Phase};
 use tokio_util::sync::CancellationToken;
 
 use super::knock;
@@ -45,7 +45,13 @@ impl Edge {
             let list = BrokerList::decode(&*brokers.list).unwrap_or_default();
             broker_list::order(list.position.as_ref(), list.time_ms)
         };
-        let is_newer = |known: &Option<Brokers>| known.as_ref().is_none_or(|known| age(known) < age(&told));
+        // A stolen broker may have signed a position far ahead.
+        let is_distrusted = |known: &Brokers| {
+            known.signer != told.signer && broker_list::verify(&self.anchors, known, self.ground.now_ms()).is_err()
+        };
+        let is_newer = |known: &Option<Brokers>| {
+            known.as_ref().is_none_or(|known| age(known) < age(&told) || is_distrusted(known))
+        };
         if !is_newer(&self.brokers.borrow()) {
             return;
         }
@@ -63,12 +69,14 @@ impl Edge {
     }
 }
 
-/// Signs a new list whenever the brokers change, until `stop`. Without an issuer, this broker gets its list from
-/// others.
+/// Signs a new list whenever the brokers or the signing authority change, until `stop`. Without an issuer, this broker
+/// gets its list from others.
 pub(crate) async fn keep_list(edge: Arc<Edge>, stop: CancellationToken) {
     let Some(issuer) = edge.issuer.clone() else { return };
     let mut states = edge.ground.subscribe();
     let mut last_ms = 0;
+    let mut authorities = issuer.anchors().changes();
+    let mut last_authority = 0;
     // Outside the loop, which every tick of the cluster wakes.
     let mut refresh = tokio::time::interval_at(tokio::time::Instant::now() + LIST_INTERVAL, LIST_INTERVAL);
     refresh.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -78,6 +86,10 @@ pub(crate) async fn keep_list(edge: Arc<Edge>, stop: CancellationToken) {
         // Ends judge certificates by the list's time, so it must not stay ahead after a rewind.
         let time_ms = edge.ground.now_ms();
         if time_ms < std::mem::replace(&mut last_ms, time_ms) {
+            signed = None;
+        }
+        let authority = issuer.anchors().signing_serial();
+        if authority != std::mem::replace(&mut last_authority, authority) {
             signed = None;
         }
         let now = brokers(&state);
@@ -96,6 +108,7 @@ pub(crate) async fn keep_list(edge: Arc<Edge>, stop: CancellationToken) {
         tokio::select! {
             () = stop.cancelled() => return,
             _ = refresh.tick() => signed = None,
+            Ok(()) = authorities.changed() => {}
             changed = states.changed() => {
                 if changed.is_err() {
                     return;
@@ -109,6 +122,8 @@ pub(crate) async fn keep_list(edge: Arc<Edge>, stop: CancellationToken) {
 /// What an end was last sent, so that it is sent only changes.
 #[derive(Default)]
 pub(crate) struct Told {
+    /// The order of the history.
+    authorities: Option<(u64, Phase, u64, u64)>,
     keys: Option<(Vec<u8>, u64)>,
     login: Option<LoginStatus>,
     organisation: Option<TableSnapshot>,
@@ -119,6 +134,14 @@ pub(crate) struct Told {
 }
 
 impl Told {
+    /// Sends the history of the certificate authorities, if it has changed.
+    pub(crate) fn refresh_authorities(&mut self, edge: &Edge, end: &End) {
+        if let Some(history) = edge.anchors.authorities().filter(|history| self.authorities != Some(history.order())) {
+            self.authorities = Some(history.order());
+            end.send(Out::Authorities(history.to_bytes()));
+        }
+    }
+
     /// Sends knock keys if the day or the secret has changed.
     fn refresh_keys(&mut self, edge: &Edge, end: &End) {
         let now_ms = edge.ground.now_ms();
