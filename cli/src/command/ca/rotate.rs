@@ -1,0 +1,139 @@
+//! `selvedge ca rotate`. Brokers move a rotation through its phases, so interrupting the command changes nothing.
+
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, bail, ensure};
+use selvedge_api::Verbatim;
+use selvedge_api::ca::{CaPhase, CaRequest, CaStatus, EndRotation};
+
+use super::successor::RootArgs;
+use super::target::{Ca, Target};
+use super::{emergency, status};
+use crate::args::Global;
+use crate::command::warn;
+use crate::{api, duration, output};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Long enough for an election, or the restart of a broker.
+const OUTAGE_MAX: Duration = Duration::from_secs(60);
+/// A machine that was just upgraded looks outdated until it has renewed its certificate.
+const UPGRADE_WAIT: Duration = Duration::from_secs(20);
+/// The options for starting a rotation. All are listed, because clap waives a requirement that a conflict rules out:
+/// it would accept and ignore `--dry-run` beside `--finish`.
+const START_OPTIONS: [&str; 9] =
+    ["root_key", "new_root", "without_root_key", "emergency", "since", "stolen", "no_stolen_broker", "keep", "dry_run"];
+
+#[derive(Debug, clap::Args)]
+#[command(group(clap::ArgGroup::new("end").conflicts_with_all(START_OPTIONS)))]
+pub struct Args {
+    #[command(flatten)]
+    pub root: RootArgs,
+    /// Drop the old CA once no machine blocks that; this cannot be undone
+    #[arg(long, group = "end")]
+    finish: bool,
+    /// Return to the old CA, and discard the new one
+    #[arg(long, group = "end")]
+    rollback: bool,
+    /// With `--finish` or `--rollback`: wait only for running brokers; machines that need an upgrade lose access
+    #[arg(long, requires = "end", conflicts_with_all = START_OPTIONS)]
+    force: bool,
+    /// Return as soon as the rotation or rollback has started
+    #[arg(long, conflicts_with_all = ["finish", "force"])]
+    no_wait: bool,
+    /// Stop waiting after this long, and exit with 1; the rotation continues
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = duration::parse)]
+    timeout: Duration,
+    #[command(flatten)]
+    pub emergency: emergency::Args,
+    #[command(flatten)]
+    pub target: Target,
+    /// Print JSON
+    #[arg(long)]
+    pub json: bool,
+}
+
+pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
+    let ca = args.target.open(global)?;
+    let mut latest: Verbatim<CaStatus> = ca.ask(CaRequest::Status).await?;
+    if args.root.is_given() {
+        ensure!(
+            latest.is_in(CaPhase::Idle),
+            "a rotation is already in progress: follow it with `selvedge ca rotate`, or add `--finish` or `--rollback`"
+        );
+        let successor = args.root.successor(&ca.history().await?, None)?;
+        latest = ca.ask(CaRequest::Rotate(successor)).await?;
+    } else if latest.is_in(CaPhase::Idle) {
+        bail!("no rotation is in progress: start one with `selvedge ca rotate --root-key FILE`");
+    }
+    let fingerprint = latest.authorities.first().context("the broker listed no CA")?.fingerprint.clone();
+    if args.rollback {
+        latest = ca.ask(CaRequest::RollBack(EndRotation { fingerprint: fingerprint.clone(), force: false })).await?;
+    }
+    let end = EndRotation { fingerprint, force: args.force };
+    let is_done = args.no_wait || args.root.without_root_key || follow(&args, &ca, &end, &mut latest).await?;
+    status::print(&latest, args.json)?;
+    Ok(if is_done { ExitCode::SUCCESS } else { ExitCode::from(crate::NO) })
+}
+
+/// Reports progress until the command's goal is reached. Returns false if it stops waiting before that.
+async fn follow(args: &Args, ca: &Ca, end: &EndRotation, latest: &mut Verbatim<CaStatus>) -> anyhow::Result<bool> {
+    let started = Instant::now();
+    let mut answered = started;
+    let mut progressed = started;
+    let mut reported = String::new();
+    loop {
+        if has_arrived(args, end, latest)? {
+            return Ok(true);
+        }
+        let progress = latest.progress();
+        if progress != reported {
+            warn(output::clean(&progress));
+            reported = progress;
+            progressed = Instant::now();
+        }
+        let is_ready = latest.can_finish || (args.force && latest.can_force());
+        let request = match (is_ready, args.finish, args.rollback) {
+            (true, true, _) => CaRequest::Finish(end.clone()),
+            (true, _, true) => CaRequest::RollBack(end.clone()),
+            _ => {
+                let is_outdated = !latest.blocking.is_empty() && latest.blocking.iter().all(|it| it.needs_upgrade);
+                let needs_operator = latest.awaits_import || (is_outdated && progressed.elapsed() >= UPGRADE_WAIT);
+                if needs_operator || started.elapsed() >= args.timeout {
+                    warn("stopped waiting; the rotation is still in progress");
+                    return Ok(false);
+                }
+                CaRequest::Status
+            }
+        };
+        tokio::time::sleep(POLL_INTERVAL).await;
+        match ca.ask(request).await {
+            Ok(status) => {
+                *latest = status;
+                answered = Instant::now();
+            }
+            Err(error) if is_denied(&error) || answered.elapsed() >= OUTAGE_MAX.min(args.timeout) => return Err(error),
+            // The step may have been taken after all, or a machine that blocks it may have connected.
+            Err(_) => {
+                if let Ok(status) = ca.ask(CaRequest::Status).await {
+                    *latest = status;
+                }
+            }
+        }
+    }
+}
+
+/// Returns true once the command's goal is reached. **Errors** if it no longer can be.
+fn has_arrived(args: &Args, end: &EndRotation, status: &CaStatus) -> anyhow::Result<bool> {
+    let is_newest = status.authorities.first().is_some_and(|newest| newest.fingerprint == end.fingerprint);
+    ensure!(is_newest, "another rotation has started: see `selvedge ca status`");
+    let is_over = status.is_in(CaPhase::Idle);
+    let is_rolled_back = status.is_in(CaPhase::RollingBack) || (is_over && status.fingerprint != end.fingerprint);
+    let wants_new_ca = args.finish || args.root.is_given();
+    ensure!(!(is_rolled_back && wants_new_ca), "the rotation was rolled back: see `selvedge ca status`");
+    Ok(is_over || (status.can_finish && !args.finish && !args.rollback))
+}
+
+fn is_denied(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref::<api::Error>(), Some(api::Error::Refused { status: 401 | 403, .. }))
+}
