@@ -50,7 +50,7 @@ pub async fn recover_owner(args: RecoverOwner, global: &Global) -> anyhow::Resul
     );
     let config = args.of.load(global)?.config;
     let pin = node::pin(&config)?.context("this machine has no broker: run the command on a voter")?;
-    let mut stored = Contexts::load()?;
+    let stored = Contexts::load()?;
     if args.finalise {
         local::finalise(&config.data_dir).await?;
     }
@@ -59,12 +59,7 @@ pub async fn recover_owner(args: RecoverOwner, global: &Global) -> anyhow::Resul
     let context =
         Context { endpoints: endpoints.map_err(anyhow::Error::msg)?, pin, token: Token::new(&recovered.token) };
     let client = Client::new(&context, None)?;
-    // The context of an earlier cluster may hold the only copy of its token.
-    let is_taken = stored.contexts.get(&config.host).is_some_and(|other| other.pin != pin);
-    let name = if is_taken { format!("{}-{:.8}", config.host, pin.to_string()) } else { config.host.clone() };
-    stored.contexts.insert(name.clone(), context);
-    stored.current = Some(name.clone());
-    stored.store()?;
+    let name = save_context(stored, &config.host, context)?;
 
     let saved = format!("saved a new owner's token in the context `{name}`");
     let invited = match recovered.user {
@@ -88,6 +83,17 @@ pub async fn recover_owner(args: RecoverOwner, global: &Global) -> anyhow::Resul
         ))?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Saves and selects the context of a broker's host, and returns its name.
+pub(super) fn save_context(mut stored: Contexts, host: &str, context: Context) -> anyhow::Result<String> {
+    // The context of an earlier cluster may hold the only copy of its token.
+    let is_taken = stored.contexts.get(host).is_some_and(|other| other.pin != context.pin);
+    let name = if is_taken { format!("{host}-{:.8}", context.pin.to_string()) } else { host.to_owned() };
+    stored.contexts.insert(name.clone(), context);
+    stored.current = Some(name.clone());
+    stored.store()?;
+    Ok(name)
 }
 
 pub async fn rewind_time(args: RewindTime, global: &Global) -> anyhow::Result<ExitCode> {

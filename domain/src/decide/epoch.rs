@@ -121,7 +121,7 @@ pub(crate) fn begin_epoch(draft: &mut Draft, begin: &BeginEpoch) -> Result<(), R
 
 /// Tokens of administrators and directories, roles of groups, and enrolment secrets: any of them may have been revoked
 /// after the state was saved. Logins are void because they are of an earlier epoch.
-fn void_tokens(draft: &mut Draft) {
+pub(super) fn void_tokens(draft: &mut Draft) {
     let tokens: Vec<Token> = draft.state.rows::<Token>().filter(|token| !token.revoked).collect();
     for token in tokens {
         draft.emit(Event::TokenPut(Token { revoked: true, generation: token.generation + 1, ..token }));

@@ -63,6 +63,27 @@ pub(super) fn add_key(draft: &mut Draft, add: &AddSecretKey) -> Result<(), Rejec
     Ok(())
 }
 
+/// Gives the proposer shares for its new sealing key, and adds the next key of every scope.
+pub(super) fn replace_all(draft: &mut Draft, keys: &[AddSecretKey]) -> Result<(), Rejected> {
+    let (own, made_ms) = (draft.proposer, draft.now_ms());
+    let scopes = SecretScope::ALL.map(|scope| scope as i32);
+    let next = scopes.map(|scope| (scope, draft.state.newest_key(scope).map_or(1, |key| key.number + 1)));
+    withdraw(draft, own);
+    for &AddSecretKey { scope, number, ref shares } in keys {
+        let new = next.contains(&(scope, number)).then(|| SecretKey { scope, number, made_ms, shares: Vec::new() });
+        let Some(mut key) = new.or_else(|| draft.state.secret_key(scope, number)) else { continue };
+        add_shares(draft, &mut key, shares)?;
+        draft.emit(Event::SecretKeyPut(key));
+    }
+    for (scope, number) in next {
+        if draft.state.secret_key(scope, number).is_none_or(|key| key.share(own).is_none()) {
+            return Err(Rejected::new(RejectedCode::Conflict, "another key was created in the meantime"));
+        }
+        forget_unused(draft, scope);
+    }
+    Ok(())
+}
+
 pub(super) fn share_key(draft: &mut Draft, share: &ShareSecretKey) -> Result<(), Rejected> {
     draft.need_broker()?;
     let key = draft.state.row::<SecretKey>(&SecretKey::key_of(share.scope, share.number));

@@ -13,6 +13,8 @@ use super::{Error, Field, KEYS_MISSING, Secrets};
 
 /// Interval between checks.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+/// How long to wait for a state that includes everything committed before.
+const FRESH_WAIT: Duration = Duration::from_secs(5);
 /// All brokers share this work. For each broker ranked before it, a broker waits this many checks before it acts.
 const LOOKS_PER_RANK: u32 = 4;
 /// Maximum number of secrets resealed by one command.
@@ -28,7 +30,12 @@ pub async fn keep(secrets: Arc<Secrets>, cluster: Cluster, stop: CancellationTok
         }
         let state = cluster.state();
         metrics::gauge!(KEYS_MISSING).set(secrets.missing(&state) as f64);
-        let own = secrets.own_part(&state);
+        let mut own = secrets.own_part(&state);
+        if own.is_some() {
+            // Publishing a key withdraws this broker's shares, so an outdated state must not cause it.
+            let Some(Ok(newest)) = stop.run_until_cancelled(cluster.linearizable(FRESH_WAIT)).await else { continue };
+            own = secrets.own_part(&newest);
+        }
         let body = match own.or_else(|| secrets.shared_part(&state)) {
             Some(body @ Body::PutSealingKey(_)) => body,
             Some(body) if waited >= secrets.rank(&state).saturating_mul(LOOKS_PER_RANK) => body,
@@ -57,10 +64,14 @@ impl Secrets {
 
     /// The part that only this broker can do: publishing the key under which others seal for it.
     pub(super) fn own_part(&self, state: &State) -> Option<Body> {
-        let own = self.own.as_ref().filter(|_| state.has_secrets())?;
-        let row = state.broker(self.node).filter(|row| row.sealing_key != own.public())?;
+        let warn = |error: crate::issuer::Error| tracing::warn!(%error, "cannot replace this broker's sealing key");
+        self.adopt_next_sealing_key(state).map_err(warn).ok()?;
+        let current = self.own.lock().as_ref().filter(|_| state.has_secrets())?.public().to_vec();
+        let row = state.broker(self.node).filter(|row| row.sealing_key != current)?;
+        let may_have_leaked = state.ca().is_some_and(|ca| ca.compromised_below != 0);
+        let public_key = if may_have_leaked { self.next_sealing_key().map_err(warn).ok()? } else { current };
         tracing::info!(name = row.name, "publishing this broker's public key for secret encryption");
-        Some(Body::PutSealingKey(PutSealingKey { public_key: own.public().to_vec() }))
+        Some(Body::PutSealingKey(PutSealingKey { public_key }))
     }
 
     /// The part that any broker with the keys can do. Brokers that serve `web` may have all keys, and create new ones.

@@ -7,11 +7,13 @@
 //! **Invariant:** neither a value nor a cluster key is on a disk, in the log or in a record in plain text.
 
 mod keep;
-mod keys;
+pub(crate) mod keys;
+mod replace;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use metrics::describe_gauge;
 use parking_lot::Mutex;
@@ -20,7 +22,7 @@ use selvedge_domain::command::AddSecretKey;
 use selvedge_domain::rows::{Broker, KeyShare, Sealed, SecretKey, SecretScope};
 use zeroize::Zeroizing;
 
-use crate::issuer::seal;
+use crate::issuer::{Seal, seal};
 
 pub use keep::keep;
 pub use keys::SealingKey;
@@ -71,7 +73,9 @@ impl Field<'_> {
 /// Seals and opens the cluster's secrets on this broker.
 pub struct Secrets {
     node: u64,
-    own: Option<SealingKey>,
+    own: Mutex<Option<SealingKey>>,
+    /// The directory of the sealing key, and what seals it there.
+    store: Option<(PathBuf, Seal)>,
     /// Cluster keys that have been opened, by scope and number.
     opened: Mutex<BTreeMap<(i32, u32), ClusterKey>>,
 }
@@ -80,7 +84,7 @@ impl Secrets {
     /// The secrets as seen by node `node`; without a sealing key of its own it can open none.
     pub fn new(node: u64, own: Option<SealingKey>) -> Self {
         describe_gauge!(KEYS_MISSING, "cluster encryption keys that this broker is entitled to but has not received");
-        Self { node, own, opened: Mutex::default() }
+        Self { node, own: Mutex::new(own), store: None, opened: Mutex::default() }
     }
 
     /// Seals a value under the newest key of a scope.
@@ -125,7 +129,8 @@ impl Secrets {
         }
         let missing = Error::NoKey { scope: row.scope().name(), number: row.number };
         let share = row.share(self.node).ok_or(missing)?;
-        let key = self.own.as_ref().and_then(|own| own.open(row.scope, row.number, &share.sealed)).ok_or(missing)?;
+        let key =
+            self.own.lock().as_ref().and_then(|own| own.open(row.scope, row.number, &share.sealed)).ok_or(missing)?;
         self.opened.lock().insert(id, key.clone());
         Ok(key)
     }

@@ -269,3 +269,51 @@ fn secrets_survive_a_restore_with_a_brokers_own_key_and_can_be_entered_again_aft
     holders.put_token("again");
     assert_eq!(holders.open(0).as_deref(), Ok("again"));
 }
+
+#[test]
+fn after_an_emergency_and_a_crash_secrets_open_only_with_new_sealing_keys() {
+    use selvedge_domain::command::{CaStep, ChangeCa, EmergencyRotation, RecoverFromTheft};
+    use selvedge_domain::rows::{Broker, CaAuthority};
+
+    let mut holders = KeyHolders::new(4);
+    holders.done(1, holders.owner(), testing::broker(1));
+    let step = Some(CaStep::Publish(CaAuthority::default()));
+    holders.done(1, Actor::BROKER, Body::ChangeCa(ChangeCa { document: vec![1], step, ..ChangeCa::default() }));
+    holders.settle();
+    holders.put_token("hunter2");
+    let started = |holders: &KeyHolders| {
+        Vec::from([1, 2, 3].map(|node| {
+            let dir = holders.dir.path().join(format!("b{node}"));
+            let seal = Seal::File(dir.with_extension("key"));
+            Secrets::new(node, SealingKey::load(&dir, &seal).unwrap()).stored_in(dir, seal)
+        }))
+    };
+    let leaked = started(&holders);
+
+    let state = &holders.replica.state;
+    let own = Broker { sealing_key: leaked[0].next_sealing_key().unwrap(), ..state.broker(1).unwrap() };
+    let secret_keys = leaked[0].replacement_keys(state, &own).unwrap();
+    let rotation = EmergencyRotation {
+        expect_revision: state.ca_revision(),
+        successor: CaAuthority {
+            serial: 1,
+            own_expires_ms: u64::MAX,
+            shares: secret_keys[0].shares.clone(),
+            ..CaAuthority::default()
+        },
+        document: vec![2],
+        sealing_key: own.sealing_key,
+        secret_keys,
+        owner_sha256: vec![40; 32],
+        ..EmergencyRotation::default()
+    };
+    let recovery = RecoverFromTheft { stolen: Vec::new(), rotation: Some(Box::new(rotation)) };
+    holders.done(1, Actor::BROKER, Body::RecoverFromTheft(recovery));
+    holders.brokers = started(&holders);
+    holders.settle();
+
+    holders.brokers = started(&holders);
+    assert!((0..3).all(|broker| holders.open(broker).unwrap() == "hunter2"));
+    holders.brokers = leaked;
+    assert!((0..3).all(|broker| holders.open(broker).is_err()));
+}

@@ -1,4 +1,5 @@
-//! What root on a voter can do without a credential or a valid certificate: become an owner, and take cluster time back.
+//! What root on a voter can do without a credential or a valid certificate: become an owner, take cluster time back, and
+//! manage the certificate authority (CA).
 
 mod server;
 mod socket;
@@ -6,12 +7,20 @@ mod socket;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use selvedge_api::ca::CaRequest;
+use selvedge_domain::command::BrokerKey;
+use selvedge_proto::tls::Identity;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::config::Valid;
+use crate::issuer::Successor;
+
+pub use selvedge_broker_web::ca::emergency::{Report, Rotated, Theft};
 pub(super) use server::Server;
 
-const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
+/// An emergency rotation reads the whole event journal.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Why a local request failed.
 #[derive(Debug, thiserror::Error)]
@@ -22,6 +31,9 @@ pub enum Error {
     /// The broker has refused, for this reason.
     #[error("{0}")]
     Refused(String),
+    /// The broker's certificate is missing or damaged.
+    #[error("cannot read a broker's certificate in `{}`: run the command as root on a broker", .0.display())]
+    NoCertificate(PathBuf),
 }
 
 /// A new owner's token.
@@ -40,6 +52,9 @@ enum Request {
     Finalise,
     RecoverOwner { user_name: String },
     RewindTime,
+    Ca(Box<CaRequest>),
+    PreviewEmergency(Theft),
+    Emergency(Theft, Box<Successor>),
 }
 
 /// Finalises an upgrade to the cluster version that the other requests need, unless the cluster has it already.
@@ -55,6 +70,32 @@ pub async fn recover_owner(data_dir: &Path, user_name: &str) -> Result<Recovered
 /// Takes cluster time back to the running broker's clock. Returns by how many milliseconds; 0 if it was not ahead.
 pub async fn rewind_time(data_dir: &Path) -> Result<u64, Error> {
     ask(data_dir, &Request::RewindTime).await
+}
+
+/// Sends a request about the CA to the running broker.
+pub async fn ca<T: DeserializeOwned>(data_dir: &Path, request: CaRequest) -> Result<T, Error> {
+    ask(data_dir, &Request::Ca(Box::new(request))).await
+}
+
+/// Checks an emergency rotation, and reports what it would affect.
+pub async fn preview_emergency(data_dir: &Path, theft: Theft) -> Result<Report, Error> {
+    ask(data_dir, &Request::PreviewEmergency(theft)).await
+}
+
+/// Removes stolen brokers, and replaces the CA and all credentials.
+pub async fn rotate_in_emergency(data_dir: &Path, theft: Theft, successor: Successor) -> Result<Rotated, Error> {
+    ask(data_dir, &Request::Emergency(theft, Box::new(successor))).await
+}
+
+/// Reads the key of this machine's broker, which need not be running.
+pub fn stored_broker_key(config: &Valid) -> Result<BrokerKey, Error> {
+    let path = super::home::identity_path(config);
+    Identity::load(&path).ok().and_then(|own| broker_key(&own)).ok_or(Error::NoCertificate(path))
+}
+
+fn broker_key(own: &Identity) -> Option<BrokerKey> {
+    let peer = own.peer().ok()?;
+    Some(BrokerKey { node: selvedge_cluster::node_of(&peer)?, key_sha256: peer.spki_sha256.to_vec() })
 }
 
 async fn ask<T: DeserializeOwned>(data_dir: &Path, request: &Request) -> Result<T, Error> {

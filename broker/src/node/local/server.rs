@@ -5,13 +5,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use selvedge_broker_web::ca::{self, emergency};
+use selvedge_broker_web::{Context, Hook, Problem};
 use selvedge_cluster::{Cluster, ProposeError, Skew};
-use selvedge_domain::command::{RaiseMinVersion, RecoverOwner, RewindTime};
-use selvedge_domain::rows::{Broker, BrokerRole, User};
+use selvedge_domain::command::{BrokerKey, RaiseMinVersion, RecoverOwner, RewindTime};
+use selvedge_domain::rows::{BrokerRole, User};
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Asker, Body, State};
 use selvedge_proto::cause::rounded;
 use selvedge_proto::identity::{Anchors, Role, leaf_validity_ms, sha256};
+use selvedge_proto::tls::Renewable;
 
 use super::socket::{self, Listener};
 use super::{Recovered, Request};
@@ -53,6 +56,8 @@ pub(crate) struct Server {
     pub cluster: Cluster,
     pub anchors: Arc<Anchors>,
     pub audit: Log,
+    pub hook: Hook,
+    pub own: Renewable,
     /// This broker's name.
     pub name: String,
 }
@@ -76,12 +81,25 @@ impl Server {
         let (mut stream, uid) = listener.accept().await?;
         let request: Request = socket::receive(&mut stream, REQUEST_TIMEOUT).await?;
         let text = |error: Error| error.to_string();
+        let detail = |problem: Problem| problem.detail;
         match request {
             Request::Finalise => socket::send(&mut stream, &self.finalise(uid).await.map_err(text)).await,
             Request::RecoverOwner { user_name } => {
                 socket::send(&mut stream, &self.recover_owner(uid, &user_name).await.map_err(text)).await
             }
             Request::RewindTime => socket::send(&mut stream, &self.rewind_time(uid).await.map_err(text)).await,
+            Request::Ca(request) => {
+                let reply = async { ca::answer_local(self.context()?, uid, *request).await };
+                socket::send(&mut stream, &reply.await.map_err(detail)).await
+            }
+            Request::PreviewEmergency(theft) => {
+                let reply = async { emergency::preview(self.context()?, &theft, &self.key()?).await };
+                socket::send(&mut stream, &reply.await.map_err(detail)).await
+            }
+            Request::Emergency(theft, successor) => {
+                let reply = async { emergency::rotate(self.context()?, uid, &theft, &self.key()?, *successor).await };
+                socket::send(&mut stream, &reply.await.map_err(detail)).await
+            }
         }
     }
 
@@ -107,10 +125,7 @@ impl Server {
         let token = new_owner_token();
         let body = Body::RecoverOwner(RecoverOwner { secret_sha256: sha256(token.as_bytes()).to_vec() });
         self.propose(uid, "cluster.recover-owner", body).await?;
-        let mut brokers: Vec<Broker> =
-            state.rows::<Broker>().filter(|row| !row.removed && !row.web.is_empty()).collect();
-        brokers.sort_by_key(|row| row.node != self.cluster.node());
-        let endpoints = brokers.iter().map(|row| format!("https://{}", row.web)).collect();
+        let endpoints = emergency::endpoints(&state, self.cluster.node());
         Ok(Recovered { token, endpoints, user: user.map(|user| user.id().to_string()) })
     }
 
@@ -120,12 +135,26 @@ impl Server {
         let to_ms = self.cluster.wall_ms();
         let Some(Skew::Ahead(by_ms)) = Skew::of(from_ms, to_ms) else { return Ok(0) };
         // A rewind to a clock that was reset would expire every certificate once that clock is corrected.
-        let (created_ms, _) = leaf_validity_ms(self.anchors.certificate(Role::Brokers))?;
+        let oldest = self.anchors.authorities().and_then(|history| history.all.first().cloned());
+        let first =
+            oldest.map_or_else(|| self.anchors.certificate(Role::Brokers), |it| it.certificate(Role::Brokers).clone());
+        let (created_ms, _) = leaf_validity_ms(&first)?;
         if created_ms.saturating_sub(to_ms) > BEFORE_SETUP_MS_MAX {
             return Err(Error::BeforeSetup { by_s: (created_ms - to_ms) / 1_000 });
         }
         self.propose(uid, "cluster.rewind-time", Body::RewindTime(RewindTime { from_ms, to_ms, seen_ms })).await?;
         Ok(by_ms)
+    }
+
+    fn context(&self) -> Result<&Arc<Context>, Problem> {
+        self.hook
+            .get()
+            .map(|(context, _)| context)
+            .ok_or_else(|| Problem::conflict("this broker is starting: try again"))
+    }
+
+    fn key(&self) -> Result<BrokerKey, Problem> {
+        super::broker_key(&self.own.now()).ok_or_else(|| Problem::conflict("cannot read this broker's certificate"))
     }
 
     async fn newest(&self) -> Result<Arc<State>, Error> {

@@ -15,7 +15,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
 
 const NAME: &str = "admin.sock";
-const MESSAGE_BYTES_MAX: u64 = 64 << 10;
+/// The report of an emergency rotation can name every device.
+const MESSAGE_BYTES_MAX: u64 = 64 << 20;
 
 /// Listens in a data directory, and removes the socket when dropped.
 pub(super) struct Listener {

@@ -58,8 +58,14 @@ fn seal_bytes<S: Step>(context: &Context, clear: &[u8]) -> Result<Sealed, Proble
 
 /// Opens sealed data; `None` if it is not authentic.
 pub(super) fn open<S: Step>(context: &Context, sealed: &Sealed) -> Option<S> {
-    let clear = context.secrets.open(&context.cluster.state(), field::<S>(), sealed).ok()?;
-    serde_json::from_slice(&clear).ok()
+    serde_json::from_slice(&open_bytes::<S>(context, sealed)?).ok()
+}
+
+/// Accepts only the newest key of `web` brokers: a stolen broker could forge a sign-in with any other.
+fn open_bytes<S: Step>(context: &Context, sealed: &Sealed) -> Option<zeroize::Zeroizing<Vec<u8>>> {
+    let state = context.cluster.state();
+    state.newest_key(SecretScope::Web as i32).filter(|key| (key.scope, key.number) == (sealed.scope, sealed.key))?;
+    context.secrets.open(&state, field::<S>(), sealed).ok()
 }
 
 /// Seals data as text for a URL, a form or a cookie.
@@ -83,7 +89,7 @@ pub(super) fn to_short_text<S: Step>(context: &Context, data: &S) -> Result<Stri
 
 /// Opens what [`to_short_text`] has sealed; `None` if it is not authentic.
 pub(super) fn from_short_text<S: Step>(context: &Context, text: &str) -> Option<S> {
-    let short = context.secrets.open(&context.cluster.state(), field::<S>(), &decoded(text)?).ok()?;
+    let short = open_bytes::<S>(context, &decoded(text)?)?;
     let mut clear = Vec::new();
     DeflateDecoder::new(&short[..]).read_to_end(&mut clear).ok()?;
     serde_json::from_slice(&clear).ok()

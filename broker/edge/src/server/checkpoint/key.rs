@@ -93,10 +93,11 @@ impl Edge {
     }
 
     async fn sign_checkpoints(&self, key: &Key) {
-        self.publish_checkpoint_key(key).await;
         let mut states = self.ground.subscribe();
         let mut signed_upto = None;
         loop {
+            // An emergency rotation withdraws the published key.
+            self.publish_checkpoint_key(key).await;
             let is_due = |state: &Arc<State>| signed_upto != Some(state.position());
             let Ok(state) = states.wait_for(is_due).await.map(|state| Arc::clone(&state)) else { return };
             let position = state.position();
