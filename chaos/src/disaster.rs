@@ -119,7 +119,7 @@ async fn revoke_leavers(run: &Run) {
     join_all(run.directory.leavers.keys().map(|laptop| directory::revoke(run, *laptop, true))).await;
 }
 
-async fn note_identities(run: &Run) -> anyhow::Result<()> {
+pub(crate) async fn note_identities(run: &Run) -> anyhow::Result<()> {
     let connectors = run.lab.list("connector").await?;
     let devices = run.lab.list("device").await?;
     let identities = connectors.into_iter().chain(devices).map(|it| (it.name, it.id)).collect();

@@ -16,7 +16,7 @@ use crate::observed::Injected;
 use crate::plan::{Action, Kind, Machines};
 use crate::report::describe;
 use crate::run::{Run, say};
-use crate::{disaster, overload};
+use crate::{disaster, overload, rotation};
 
 /// Time limit for a process to stop, and for a broker to become ready again.
 const RESTART_LIMIT: Duration = Duration::from_secs(40);
@@ -58,6 +58,9 @@ pub(crate) async fn inject(run: &Run, action: Action, hit: Machines, from: Machi
         }
     } else if let Action::Disaster(kind) = action {
         record(run, action, hit, Machines::new(), Box::pin(disaster::inject(run, kind, lasts))).await;
+    } else if action == Action::RotateCa {
+        // It hits no machine, so it excuses no crash.
+        record(run, action, Machines::new(), Machines::new(), Box::pin(rotation::inject(run, lasts))).await;
     } else if action.is_of_links() {
         // A machine that both lists name belongs to the shorter one, as in `block: brokers` with `from: leader`.
         let (hit, others) = match (from.is_subset(&hit), from == hit) {

@@ -17,5 +17,6 @@ mod observed;
 mod overload;
 pub mod plan;
 pub mod report;
+mod rotation;
 mod run;
 pub mod sandbox;

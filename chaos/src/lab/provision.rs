@@ -250,7 +250,7 @@ impl Lab {
         self.network.via(machine).iter().map(|(advertised, proxy)| format!("'{advertised}' = '{proxy}'\n")).collect()
     }
 
-    pub(super) fn path(&self, machine: usize, file: &str) -> String {
+    pub(crate) fn path(&self, machine: usize, file: &str) -> String {
         self.dir.join(self.deployment.name(machine)).join(file).display().to_string()
     }
 }

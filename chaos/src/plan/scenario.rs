@@ -83,6 +83,7 @@ pub(crate) enum Action {
         loss_percent: u8,
         delay: Duration,
     },
+    RotateCa,
     Disaster(Disaster),
     /// Stands for this many faults that the seed chooses.
     Random(usize),
@@ -130,6 +131,7 @@ impl Action {
             Self::Disaster(Disaster::Restore { .. }) => "restore",
             Self::Disaster(Disaster::RollBack) => "roll_back",
             Self::Disaster(Disaster::ClockAhead) => "clock_ahead",
+            Self::RotateCa => "rotate_ca",
             Self::Random(_) => "random",
         }
     }
@@ -215,7 +217,7 @@ impl Scenario {
         for Fault { action, target, from, .. } in &self.faults {
             let (hit, other_side) = (resolve(target)?, resolve(from)?);
             let wrong = |what: String| Err((action.key().to_owned(), what));
-            if action.is_disaster() && hit != deployment.of_kind(Kind::Broker) {
+            if (action.is_disaster() || *action == Action::RotateCa) && hit != deployment.of_kind(Kind::Broker) {
                 return wrong(format!("`{}` works only on all `brokers`", action.key()));
             }
             if action.is_disaster() && (self.faults.len() > 1 || self.needs_released()) {
@@ -272,6 +274,7 @@ struct Written {
     restore: Option<Target>,
     roll_back: Option<Target>,
     clock_ahead: Option<Target>,
+    rotate_ca: Option<Target>,
     random: Option<usize>,
     from: Option<Target>,
     r#for: Option<Time>,
@@ -322,6 +325,7 @@ impl TryFrom<Written> for Fault {
             (Action::Block, it.block),
             (Action::Mute, it.mute),
             (degrade, it.degrade),
+            (Action::RotateCa, it.rotate_ca),
             (Action::Disaster(Disaster::Restore { is_renewed: it.renewed == Some(true) }), it.restore),
             (Action::Disaster(Disaster::RollBack), it.roll_back),
             (Action::Disaster(Disaster::ClockAhead), it.clock_ahead),

@@ -34,6 +34,7 @@ pub const SCENARIOS: &[(&str, &str)] = scenarios![
     "restored-after-renewal",
     "disks-rolled-back",
     "clock-ahead",
+    "ca-rotated",
     "rolling-restart",
     "rolling-upgrade",
     "connector-killed",

@@ -44,6 +44,7 @@ pub(crate) fn describe(deployment: &Deployment, fault: &Injected) -> String {
         Action::Block => format!("block connections from {hit} to {from}"),
         Action::Mute => format!("drop packets from {hit} to {from}"),
         Action::Cut(None) => format!("partition {hit} from {from}"),
+        Action::RotateCa => "rotate the CA".to_owned(),
         Action::FillDisk => format!("fill the disk of {hit}"),
         Action::StallDisk => format!("stall the disk of {hit}"),
         action => format!("{} {hit}", action.key().replace('_', " ")),

@@ -49,12 +49,22 @@ fn ssh_survives_outages_and_restarts_of_connectors_with_one_broker() {
 #[test]
 #[ignore = "interop"]
 fn overloaded_brokers_keep_their_sessions() {
+    pass(&["broker-overloaded", "single-broker-overloaded"]);
+}
+
+#[test]
+#[ignore = "interop"]
+fn a_ca_rotation_with_a_partition_and_a_killed_leader_cuts_no_session() {
+    pass(&["ca-rotated"]);
+}
+
+fn pass(scenarios: &[&str]) {
     let place = Place::new();
     let out = tempfile::tempdir().expect("a directory");
     let config = small_deployment(&place, out.path());
     let mut command =
         place.command(&["chaos", "run", "--jobs", "1", "--config", text(&config), "--out", text(out.path())]);
-    let ran = command.args(["broker-overloaded", "single-broker-overloaded"]).output().expect("the binary runs");
+    let ran = command.args(scenarios).output().expect("the binary runs");
     assert!(ran.status.success(), "{}", said(&ran));
     place.is_clean();
 }
