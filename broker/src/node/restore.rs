@@ -13,7 +13,7 @@ use selvedge_cluster::restore::{Begun, Source, Survivor, begin};
 use selvedge_domain::State;
 use selvedge_domain::command::PutBroker;
 use selvedge_domain::decide::{BeginEpoch, Beyond};
-use selvedge_domain::rows::{BrokerRole, KeyShare, SecretKey};
+use selvedge_domain::rows::{BrokerRole, Ca, KeyShare, SecretKey};
 use selvedge_proto::identity;
 use selvedge_proto::tls::{self, Identity};
 use selvedge_storage::DataDir;
@@ -81,7 +81,7 @@ pub fn restore(config: &Valid, options: &Options) -> Result<Restored, Error> {
         From::RolledBack(path) => Source::survivors(std::slice::from_ref(path))?,
     };
     let issuer = open_issuer(config, options, &survivors)?;
-    let anchors = issuer.anchors().clone();
+    let anchors = issuer.anchors();
     let cluster_id = source.cluster_id();
     if anchors.cluster_id() != cluster_id {
         return Err(Error::OtherIssuer(hex::encode(anchors.cluster_id()), hex::encode(cluster_id)));
@@ -96,6 +96,8 @@ pub fn restore(config: &Valid, options: &Options) -> Result<Restored, Error> {
     let owner_token = zeroize::Zeroizing::new(new_owner_token());
 
     let sealing_key = sealing_key(config, options, &survivors, source.state());
+    let ca = source.state().ca();
+    check_authority(&issuer, ca.as_ref(), sealing_key.as_ref())?;
 
     let dir = DataDir::make(&config.data_dir)?;
     make_node_dir(config)?;
@@ -111,6 +113,10 @@ pub fn restore(config: &Valid, options: &Options) -> Result<Restored, Error> {
     let begun = begin(&dir, source, &command, now_ms)?;
     let key = random_bytes();
     let issuer = Issuer::from_sealed(&issuer.seal_for(&key)?, &key, &config.issuer_dir(), &config.issuer_seal())?;
+    if let Some(ca) = &ca {
+        issuer.follow(ca, sealing_key.as_ref())?;
+    }
+    let anchors = issuer.anchors();
     let (key, csr) = tls::new_key_and_csr()?;
     let issued = issuer.issue_broker(&dir.node_id().to_string(), std::slice::from_ref(&config.host), &csr, now_ms)?;
     Identity::from_pem(&format!("{}{}", issued.chain_pem, *key))?.save(&identity_path(config))?;
@@ -211,10 +217,28 @@ fn open_issuer(config: &Valid, options: &Options, survivors: &[Survivor]) -> Res
     if let From::Backup(backup) = &options.from {
         return Ok(Issuer::open(&backup.dir, &backup.seal())?);
     }
-    let has_one = |path: &&PathBuf| path.join("issuer").join("issuer.sealed").exists();
-    let of_survivor = || survivors.iter().map(|survivor| &survivor.path).find(has_one);
-    let path = options.issuer.as_ref().or_else(of_survivor).ok_or(Error::NoIssuer)?;
+    let issuers = survivors.iter().filter(|survivor| survivor.path.join("issuer").join("issuer.sealed").exists());
+    // One that lags may have missed a rotation. Among equals, the first is used.
+    let newest = issuers.rev().max_by_key(|survivor| (survivor.epoch, survivor.term, survivor.index));
+    let path = options.issuer.as_ref().or(newest.map(|survivor| &survivor.path)).ok_or(Error::NoIssuer)?;
     Ok(Issuer::open(&path.join("issuer"), &seal_of(config, path))?)
+}
+
+/// Checks that the issuer's file is not ahead of the state, and that it has the signing keys or can get them from there.
+fn check_authority(issuer: &Issuer, ca: Option<&Ca>, own: Option<&SealingKey>) -> Result<(), Error> {
+    let fits = match ca {
+        None => issuer.anchors().newest_serial() == 0,
+        Some(ca) => {
+            let logged = crate::issuer::history(ca)?;
+            let is_ahead = issuer
+                .anchors()
+                .authorities()
+                .is_some_and(|held| (held.newest().serial, held.phase) > (logged.newest().serial, logged.phase));
+            let is_own = |share: &KeyShare| own.is_some_and(|own| share.sealing_key == own.public());
+            !is_ahead && (issuer.holds(ca.signing().serial) || ca.signing().shares.iter().any(is_own))
+        }
+    };
+    if fits { Ok(()) } else { Err(Error::OtherAuthority) }
 }
 
 /// The sealing key of the earlier broker that had most of the cluster's keys; without one, secrets must be entered

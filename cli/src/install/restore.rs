@@ -72,7 +72,7 @@ pub(super) async fn restore(
     let pin = node::pin(&config)?.context("the cluster has not been restored")?;
     save_context(&config, pin, &restored.owner_token)?;
     files.keep();
-    output::line(format_args!("restored the backup of {written}; the cluster's fingerprint is still {pin}"))?;
+    output::line(format_args!("restored the backup of {written}; the cluster's fingerprint is {pin}"))?;
     show_changes_to_repeat(&restored)?;
     output::result("changes_to_repeat", changes_to_repeat(&restored));
     if let Some(Storage::Directory(dir)) = &config.backup.to {

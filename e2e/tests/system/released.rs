@@ -15,6 +15,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use selvedge_e2e::{Deployment, binary, fake_clock, released_build, said, tool, wait};
 use serde_json::{Value, json};
 
+use crate::rotation::{fingerprint, rotate};
+
 /// A released build.
 struct Release {
     commit: &'static str,
@@ -175,6 +177,7 @@ fn upgrade_version_1(older: Option<PathBuf>) {
     assert!(doctor.contains("2 keys; no broker is missing a key"), "{doctor}");
     check(&released, 42);
     wait("the client to connect again", || visits(&released, "ann") == "hello\n");
+    rotate_ca(&mut released, None);
 }
 
 #[test]
@@ -231,6 +234,7 @@ fn upgrade_version_2(older: Option<PathBuf>) {
     check(&released, 42);
     wait("the client to connect again", || visits(&released, "ann") == "hello\n");
     wait("the connector's address", || released.ok(&["connector", "list"]).contains(" 127.0."));
+    rotate_ca(&mut released, older.as_deref());
 }
 
 #[test]
@@ -283,6 +287,28 @@ fn upgrade_version_3(older: Option<PathBuf>) {
     wait("the deny", || visits(&released, "ann").contains("no such name"));
     released.ok(&["delete", "policy", "twins"]);
     wait("the client to connect again", || visits(&released, "ann") == "hello\n");
+    rotate_ca(&mut released, older.as_deref());
+    released.ok(&["audit", "verify", "review.json"]);
+}
+
+/// Rotates the CA with the root key that the release wrote. `older` is the build that the connector runs, if not this one.
+fn rotate_ca(released: &mut Deployment, older: Option<&Path>) {
+    let old = fingerprint(released);
+    rotate(released, &["--root-key", "root.key", "--no-wait"]);
+    if older.is_some() {
+        let refused = released.run(&["ca", "rotate", "--finish", "--timeout", "3s"]);
+        assert!(!refused.status.success() && said(&refused).contains("c1"), "{}", said(&refused));
+        wait("the released connector to keep working", || visits(released, "ann") == "hello\n");
+        released.kill("c1");
+        released.spawn("c1", &["connector", "run", "--config", "c1.toml"]);
+    }
+    wait("the connector to trust the new CA", || {
+        released.get("ca")["blocking"].as_array().is_some_and(|all| all.iter().all(|it| it["name"] != "c1"))
+    });
+    // The release has enrolled machines that never start here.
+    rotate(released, &["--finish", "--force"]);
+    assert_ne!(fingerprint(released), old);
+    wait("the client under the new CA", || visits(released, "ann") == "hello\n");
 }
 
 /// Takes the first two brokers back to the build that the third runs, and then all of them to this one.

@@ -58,7 +58,7 @@ pub(super) async fn set_key(
     }
     // The change must get its audit record even if the caller disconnects.
     let task = selvedge_broker_core::background::handle().spawn(async move {
-        backups.set_key(&key).map_err(failed)?;
+        backups.set_key(&key, &state).map_err(failed)?;
         context.record_direct(&caller, "backup.key", &key.to_string(), "done").await;
         Ok::<_, Problem>(Json(status_of(&context)))
     });
@@ -76,7 +76,7 @@ pub(super) fn no_writer(state: &selvedge_domain::State) -> Option<String> {
 
 /// Writes a backup of the current cluster version, if this broker has a recovery key.
 pub(super) async fn before_finalising(context: &Arc<Context>, caller: &Caller) -> Result<(), Problem> {
-    if context.backups.get().is_none_or(|backups| backups.key().is_none()) {
+    if context.backups.get().is_none_or(|backups| backups.key(&context.cluster.state()).is_none()) {
         return Ok(());
     }
     create_audited(context, caller).await.map(drop).map_err(|problem| {
@@ -101,8 +101,8 @@ fn status_of(context: &Context) -> BackupStatus {
         broker: context.cluster.state().broker(context.cluster.node()).map(|row| row.name).unwrap_or_default(),
         fingerprint: context.anchors.pin().to_string(),
         enabled: backups.is_some(),
-        public_key: backups.and_then(|backups| backups.key()).map(|key| key.to_string()),
-        summary: backups.map(|backups| backups.report(context.cluster.now_ms()).summary),
+        public_key: backups.and_then(|backups| backups.key(&context.cluster.state())).map(|key| key.to_string()),
+        summary: backups.map(|backups| backups.report(context).summary),
     }
 }
 

@@ -3,6 +3,7 @@
 //! **Shape:** magic, public recovery key, encapsulated key, then frames: a big-endian `u32` length and one HPKE message,
 //! whose first byte is its kind. HPKE numbers its messages, so none can be moved or left out. The last two frames are
 //! the brokers' CA certificate, and its signature over the hash of everything before them.
+//! After a rotation, the last entry is the history of authorities, which links that certificate to earlier fingerprints.
 //! **Source** RFC 9180.
 
 use std::fs::{File, OpenOptions};
@@ -16,7 +17,7 @@ use rustls::crypto::aws_lc_rs::hpke::DH_KEM_X25519_HKDF_SHA256_AES_256 as HPKE;
 use rustls::crypto::hpke::{EncapsulatedSecret, Hpke as _, HpkeOpener, HpkePublicKey, HpkeSealer};
 use rustls_pki_types::CertificateDer;
 use selvedge_broker_core::issuer::Issuer;
-use selvedge_proto::identity::Pin;
+use selvedge_proto::identity::{AUTHORITIES_BYTES_MAX, AUTHORITIES_FILE, Authorities, Pin};
 
 use super::Error;
 use super::key::{KEY_BYTES, PublicKey, RecoveryKey};
@@ -39,8 +40,8 @@ pub(super) struct Writer<W> {
 impl<W: Write> Writer<W> {
     pub(super) fn new(mut to: W, key: &PublicKey) -> io::Result<Self> {
         let (encapsulated, sealer) =
-            HPKE.setup_sealer(MAGIC, &HpkePublicKey(key.0.clone())).map_err(io::Error::other)?;
-        to.write_all(&[MAGIC, key.0.as_slice(), encapsulated.0.as_slice()].concat())?;
+            HPKE.setup_sealer(MAGIC, &HpkePublicKey(key.bytes.clone())).map_err(io::Error::other)?;
+        to.write_all(&[MAGIC, key.bytes.as_slice(), encapsulated.0.as_slice()].concat())?;
         let mut hash = digest::Context::new(&digest::SHA256);
         hash.update(&encapsulated.0);
         Ok(Self { to, sealer, hash })
@@ -57,6 +58,9 @@ impl<W: Write> Writer<W> {
     }
 
     pub(super) fn finish(mut self, issuer: &Issuer) -> io::Result<W> {
+        if let Some(history) = issuer.anchors().authorities().filter(|history| history.all.len() > 1) {
+            self.add(AUTHORITIES_FILE, history.to_bytes().as_slice())?;
+        }
         let (signature, signer) = issuer.sign_list(&signed_message(&self.hash)).map_err(io::Error::other)?;
         self.frame(SIGNER, &signer)?;
         self.frame(SIGNATURE, &signature)?;
@@ -93,7 +97,10 @@ pub(super) fn extract(from: impl Read, key: &RecoveryKey, dir: &Path) -> Result<
                 if !matches!(read_bytes(&mut reader.from, 1), Err(Error::Truncated)) {
                     return Err(Error::Damaged);
                 }
-                return verify(&signer, &signature, &hash, &key.fingerprint).ok_or(Error::Signature);
+                let signer = verify(&signer, &signature, &hash).ok_or(Error::Signature)?;
+                let is_trusted = signer == key.fingerprint
+                    || history(dir).is_some_and(|it| it.signing().pin() == signer && it.answers_to(key.fingerprint));
+                return if is_trusted { Ok(()) } else { Err(Error::Signature) };
             }
             _ => return Err(Error::Damaged),
         }
@@ -115,7 +122,7 @@ impl<R: Read> Reader<R> {
         if read_bytes(&mut from, MAGIC.len())? != MAGIC {
             return Err(Error::NotABackup);
         }
-        if read_bytes(&mut from, KEY_BYTES)? != key.public.0 {
+        if read_bytes(&mut from, KEY_BYTES)? != key.public.bytes {
             return Err(Error::WrongKey);
         }
         let encapsulated = EncapsulatedSecret(read_bytes(&mut from, KEY_BYTES)?);
@@ -149,11 +156,18 @@ fn read_bytes(from: &mut impl Read, count: usize) -> Result<Vec<u8>, Error> {
     }
 }
 
-fn verify(signer: &[u8], signature: &[u8], hash: &digest::Context, fingerprint: &str) -> Option<()> {
-    Pin::of(&CertificateDer::from(signer)).ok().filter(|pin| pin.to_string() == fingerprint)?;
+/// Returns the signer's fingerprint.
+fn verify(signer: &[u8], signature: &[u8], hash: &digest::Context) -> Option<Pin> {
     let (_, certificate) = x509_parser::parse_x509_certificate(signer).ok()?;
     let key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, &certificate.public_key().subject_public_key.data);
-    key.verify(&signed_message(hash), signature).ok()
+    key.verify(&signed_message(hash), signature).ok()?;
+    Pin::of(&CertificateDer::from(signer)).ok()
+}
+
+fn history(dir: &Path) -> Option<Authorities> {
+    let mut bytes = Vec::new();
+    File::open(dir.join(AUTHORITIES_FILE)).ok()?.take(AUTHORITIES_BYTES_MAX as u64).read_to_end(&mut bytes).ok()?;
+    Authorities::from_bytes(&bytes).ok()
 }
 
 /// The same key signs certificates and lists of brokers, neither of which can begin with a zero byte.

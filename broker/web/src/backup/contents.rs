@@ -77,7 +77,7 @@ pub(super) fn pack(context: &Context, backups: &Backups, key: &PublicKey, time_m
     writer.add(SNAPSHOT, File::open(staging.join(SNAPSHOT))?)?;
     writer.add(ISSUER, File::open(source.issuer_dir.join(ISSUER))?)?;
     writer.add(SEAL_KEY, source.seal.key().map_err(io::Error::other)?.as_slice())?;
-    writer.add(PUBLIC_FILE, key.to_string().as_bytes())?;
+    writer.add(PUBLIC_FILE, key.file_text().as_bytes())?;
 
     let mut add_optional = |name: &str, what: String, file: io::Result<File>| match file {
         Ok(file) => writer.add(name, file).map(|()| true),

@@ -5,6 +5,7 @@ use std::{fmt, fs, io};
 
 use rustls::crypto::aws_lc_rs::hpke::DH_KEM_X25519_HKDF_SHA256_AES_256 as HPKE;
 use rustls::crypto::hpke::{Hpke as _, HpkePrivateKey, HpkePublicKey};
+use selvedge_proto::identity::Pin;
 use selvedge_proto::{private_file, text_file};
 use zeroize::Zeroizing;
 
@@ -16,30 +17,40 @@ const LABEL: &str = "selvedge-recovery-key-1";
 
 /// The X25519 key that backups are encrypted to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PublicKey(pub(super) Vec<u8>);
+pub struct PublicKey {
+    pub(super) bytes: Vec<u8>,
+    /// The last emergency rotation before the key was set, as the serial of its authority; 0 if there was none.
+    pub(super) emergency: u64,
+}
 
 impl PublicKey {
     /// Parses hexadecimal digits; `None` unless one can encrypt to them.
     pub fn parse(text: &str) -> Option<Self> {
         let bytes = hex::decode(text.trim()).ok().filter(|bytes| bytes.len() == KEY_BYTES)?;
         HPKE.setup_sealer(LABEL.as_bytes(), &HpkePublicKey(bytes.clone())).ok()?;
-        Some(Self(bytes))
+        Some(Self { bytes, emergency: 0 })
     }
 
     /// Reads the key in a directory; `None` if it is missing or damaged.
     pub fn load(node_dir: &Path) -> Option<Self> {
-        Self::parse(&fs::read_to_string(node_dir.join(PUBLIC_FILE)).ok()?)
+        let text = fs::read_to_string(node_dir.join(PUBLIC_FILE)).ok()?;
+        let Some((key, emergency)) = text.trim().split_once(':') else { return Self::parse(&text) };
+        Some(Self { emergency: emergency.parse().ok()?, ..Self::parse(key)? })
     }
 
     /// Makes this the key of a broker. **Durability**: on disk when it returns.
     pub fn store(&self, node_dir: &Path) -> io::Result<()> {
-        private_file::replace(&node_dir.join(PUBLIC_FILE), self.to_string().as_bytes())
+        private_file::replace(&node_dir.join(PUBLIC_FILE), self.file_text().as_bytes())
+    }
+
+    pub(super) fn file_text(&self) -> String {
+        if self.emergency == 0 { self.to_string() } else { format!("{self}:{}", self.emergency) }
     }
 }
 
 impl fmt::Display for PublicKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&hex::encode(&self.0))
+        f.write_str(&hex::encode(&self.bytes))
     }
 }
 
@@ -47,7 +58,7 @@ impl fmt::Display for PublicKey {
 ///
 /// **Shape**: one line with a label, the cluster's fingerprint, the public key and the private key, separated by colons.
 pub struct RecoveryKey {
-    pub(super) fingerprint: String,
+    pub(super) fingerprint: Pin,
     pub(super) public: PublicKey,
     pub(super) private: HpkePrivateKey,
 }
@@ -56,7 +67,7 @@ impl RecoveryKey {
     /// Writes a new key to a file that must not exist, and returns its public half.
     pub fn create(path: &Path, fingerprint: &str) -> io::Result<PublicKey> {
         let (public, private) = HPKE.generate_key_pair().map_err(io::Error::other)?;
-        let public = PublicKey(public.0);
+        let public = PublicKey { bytes: public.0, emergency: 0 };
         let private = Zeroizing::new(hex::encode(private.secret_bytes()));
         let line = Zeroizing::new(format!("{LABEL}:{fingerprint}:{public}:{}\n", private.as_str()));
         private_file::create(path, line.as_bytes())?;
@@ -72,6 +83,10 @@ impl RecoveryKey {
         let parts: Vec<&str> = text.trim().split(':').collect();
         let [LABEL, fingerprint, public, private] = parts[..] else { return None };
         let private = hex::decode(private).ok().filter(|bytes| bytes.len() == KEY_BYTES)?;
-        Some(Self { fingerprint: fingerprint.to_owned(), public: PublicKey::parse(public)?, private: private.into() })
+        Some(Self {
+            fingerprint: fingerprint.parse().ok()?,
+            public: PublicKey::parse(public)?,
+            private: private.into(),
+        })
     }
 }

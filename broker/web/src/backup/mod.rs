@@ -4,6 +4,7 @@
 //! that a cluster can be backed up at any cluster version.
 //!
 //! **Invariant:** a broker cannot read its backups.
+//! **Invariant:** the CA keys of an emergency rotation are never encrypted to an earlier recovery key.
 //! **Invariant:** a backup is deleted only by the node that wrote it, after it has stored a newer one.
 
 mod archive;
@@ -26,7 +27,7 @@ use selvedge_api::backups::BackupFile;
 use selvedge_broker_audit::{AdminChange, clipped};
 use selvedge_broker_core::background;
 use selvedge_broker_core::issuer::Seal;
-use selvedge_domain::rolled_back;
+use selvedge_domain::{State, rolled_back};
 use selvedge_storage::room::Usage;
 use tokio::fs;
 use tokio_util::sync::CancellationToken;
@@ -56,6 +57,9 @@ pub enum Error {
     /// Earlier backups may have revocations that the state has lost.
     #[error("{}: {}", rolled_back::CAUSE, rolled_back::CURE)]
     RolledBack,
+    /// The state and the CA's keys might not match.
+    #[error("the certificate authority (CA) changed during the backup: try again")]
+    CaChanged,
     /// A backup could fill the disk that the broker needs.
     #[error("the disk of `{}` is too full for a backup", .0.display())]
     NoRoom(PathBuf),
@@ -186,11 +190,13 @@ impl Backups {
         }
     }
 
-    pub(crate) fn key(&self) -> Option<PublicKey> {
-        PublicKey::load(&self.source.node_dir)
+    /// Ignores a key from before an emergency rotation: the thief may have copied or chosen it.
+    pub(crate) fn key(&self, state: &State) -> Option<PublicKey> {
+        PublicKey::load(&self.source.node_dir).filter(|key| key.emergency >= last_emergency(state))
     }
 
-    pub(crate) fn set_key(&self, key: &PublicKey) -> Result<(), Error> {
+    pub(crate) fn set_key(&self, key: &PublicKey, state: &State) -> Result<(), Error> {
+        let key = PublicKey { emergency: last_emergency(state), ..key.clone() };
         key.store(&self.source.node_dir).map_err(Error::file("write to", &self.source.node_dir))
     }
 
@@ -198,9 +204,12 @@ impl Backups {
         self.source.storage().to_string()
     }
 
-    pub(crate) fn report(&self, now_ms: u64) -> Report {
-        let has_key = self.key().is_some();
-        self.known.lock().report(&self.source, has_key, now_ms, self.started.elapsed())
+    pub(crate) fn report(&self, context: &Context) -> Report {
+        let has_key = self.key(&context.cluster.state()).is_some();
+        if !has_key && PublicKey::load(&self.source.node_dir).is_some() {
+            return Report::of_withdrawn_key(&self.source.broker);
+        }
+        self.known.lock().report(&self.source, has_key, context.cluster.now_ms(), self.started.elapsed())
     }
 
     /// Asks the storage. Oldest first.
@@ -223,14 +232,17 @@ impl Backups {
 
     /// Writes a backup, then deletes expired ones. **Cancel safety**: the work goes on.
     pub(crate) async fn create(self: Arc<Self>, context: Arc<Context>) -> Result<BackupFile, Error> {
-        let key = self.key().ok_or(Error::NoKey)?;
+        self.key(&context.cluster.state()).ok_or(Error::NoKey)?;
         if context.cluster.state().rolled_back_ms().is_some() {
             return Err(Error::RolledBack);
         }
         let interrupted = Error::file("back up", &self.source.data_dir);
         let work = background::handle().spawn(async move {
             let _only_writer = self.writing.lock().await;
-            let written = self.write(context, key).await;
+            let mut written = self.write(&context).await;
+            if matches!(written, Err(Error::CaChanged)) {
+                written = self.write(&context).await;
+            }
             // The next attempt removes what stays.
             let _ = fs::remove_dir_all(self.source.staging_dir()).await;
             match &written {
@@ -245,20 +257,26 @@ impl Backups {
 
     async fn run(self: Arc<Self>, context: Arc<Context>) {
         let mut was_failing = false;
+        let mut last_check: Option<(Instant, u64)> = None;
         loop {
             tokio::time::sleep(LEASE_POLL).await;
             // Backups of a stale state would displace better ones.
             if !context.cluster.lease().open() {
                 continue;
             }
-            let is_due = self.key().is_some() && self.is_due(&context).await;
+            let revision = context.cluster.state().ca_revision();
+            if last_check.is_some_and(|(at, checked)| checked == revision && at.elapsed() < CHECK_INTERVAL) {
+                continue;
+            }
+            let has_key = self.key(&context.cluster.state()).is_some();
+            let is_due = has_key && self.is_due(&context).await;
             // The cause is logged, and reported by `health`.
             let is_failing = is_due && self.clone().create(context.clone()).await.is_err();
             if is_failing && !was_failing {
                 self.audit_failure(&context).await;
             }
             was_failing = is_failing;
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            last_check = Some((Instant::now(), revision));
         }
     }
 
@@ -266,7 +284,12 @@ impl Backups {
         let _no_writer = self.writing.lock().await;
         let Ok(files) = self.list().await else { return true };
         let has_failed = self.known.lock().failure.is_some();
-        has_failed || retention::is_due(&times_of(&files), context.cluster.now_ms(), self.interval_ms())
+        let now_ms = context.cluster.now_ms();
+        // Machines refuse a restored CA that they have dropped. The first revision only publishes the existing one.
+        let changed = context.cluster.state().ca().filter(|ca| ca.revision > 1 && ca.changed_ms <= now_ms);
+        let lacks_ca =
+            changed.is_some_and(|ca| !files.iter().any(|file| (ca.changed_ms..=now_ms).contains(&file.time_ms)));
+        has_failed || lacks_ca || retention::is_due(&times_of(&files), now_ms, self.interval_ms())
     }
 
     async fn audit_failure(&self, context: &Context) {
@@ -281,7 +304,7 @@ impl Backups {
         context.audit.note_change(record).await;
     }
 
-    async fn write(self: &Arc<Self>, context: Arc<Context>, key: PublicKey) -> Result<BackupFile, Error> {
+    async fn write(self: &Arc<Self>, context: &Arc<Context>) -> Result<BackupFile, Error> {
         let earlier = self.list().await?;
         let staging = self.source.staging_dir();
         // Usually it does not exist.
@@ -292,11 +315,17 @@ impl Backups {
             return Err(Error::NoRoom(self.source.data_dir.clone()));
         }
         let time_ms = context.cluster.now_ms();
-        save_state(&context, &staging).await.map_err(Error::file("save the state in", &staging))?;
+        let revision = context.cluster.state().ca_revision();
+        let key = self.key(&context.cluster.state()).ok_or(Error::NoKey)?;
+        save_state(context, &staging).await.map_err(Error::file("save the state in", &staging))?;
         let this = self.clone();
-        let packed = tokio::task::spawn_blocking(move || contents::pack(&context, &this, &key, time_ms)).await;
+        let shared = context.clone();
+        let packed = tokio::task::spawn_blocking(move || contents::pack(&shared, &this, &key, time_ms)).await;
         let packed = packed.unwrap_or_else(|error| Err(io::Error::other(error)));
         let path = packed.map_err(Error::file("prepare a backup in", &staging))?;
+        if context.cluster.state().ca_revision() != revision {
+            return Err(Error::CaChanged);
+        }
 
         let storage = self.source.storage();
         let partial = format!("{}new{}.partial", self.prefix, self.suffix);
@@ -333,6 +362,10 @@ impl Backups {
         let time: Timestamp = text.replace('_', ":").parse().ok()?;
         u64::try_from(time.as_millisecond()).ok().filter(|time_ms| self.name(*time_ms) == name)
     }
+}
+
+fn last_emergency(state: &State) -> u64 {
+    state.ca().map_or(0, |ca| ca.compromised_below)
 }
 
 fn times_of(files: &[BackupFile]) -> Vec<u64> {

@@ -27,6 +27,18 @@ pub(crate) struct Report {
     pub finding: Option<Finding>,
 }
 
+impl Report {
+    pub(super) fn of_withdrawn_key(broker: &str) -> Self {
+        let message =
+            format!("broker `{broker}` writes no backups, because its recovery key predates an emergency rotation");
+        let next = "run `selvedge backup init --rotate`";
+        Self {
+            summary: format!("{message}: {next}"),
+            finding: Some(Finding::new("backup_no_key", broker, message, next)),
+        }
+    }
+}
+
 impl Known {
     pub(super) fn report(&self, source: &Source, has_key: bool, now_ms: u64, uptime: Duration) -> Report {
         let broker = source.broker.as_str();

@@ -1,7 +1,11 @@
 use std::fs;
 use std::time::Duration;
 
+use prost::Message as _;
 use selvedge_broker_core::issuer::{Issuer, Seal};
+use selvedge_domain::rows::{Ca, Row as _};
+use selvedge_domain::state::Meta;
+use selvedge_domain::{RowChange, State};
 
 use super::archive::{Writer, extract};
 use super::report::Known;
@@ -69,6 +73,24 @@ fn changed_missing_and_added_bytes_are_noticed() {
     }
     file.push(0);
     assert!(matches!(read(&file, &key), Err(Error::Damaged)));
+}
+
+#[test]
+fn each_emergency_rotation_withdraws_the_recovery_key() {
+    let after_emergency = |compromised_below: u64| {
+        let ca = Ca { compromised_below, ..Ca::default() };
+        let row = RowChange { table: Ca::TABLE as u8, key: ca.key(), value: Some(ca.encode_to_vec().into()) };
+        State::load(Meta::default(), [row]).unwrap()
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let mut own = backups("fra");
+    own.source.node_dir = dir.path().to_owned();
+    let (_, key) = cluster();
+    for serial in [0, NOW_MS] {
+        own.set_key(&key.public, &after_emergency(serial)).unwrap();
+        assert_eq!(own.key(&after_emergency(serial)).unwrap().bytes, key.public.bytes);
+        assert_eq!(own.key(&after_emergency(serial + 1)), None);
+    }
 }
 
 #[test]

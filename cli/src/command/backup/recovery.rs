@@ -104,6 +104,10 @@ pub fn unpack(file: &Path, recovery_key: &Path) -> anyhow::Result<(TempDir, Unpa
          `selvedge backup init --rotate` as soon as the broker runs",
         recovery_key.display()
     ));
+    warn(format_args!(
+        "note: if you have rotated the CA since this backup, rotate it again before you release anyone: see \
+         `selvedge help SE0141`"
+    ));
     Ok(unpacked)
 }
 
