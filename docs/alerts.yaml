@@ -168,6 +168,13 @@ groups:
 
   - name: selvedge-certificates
     rules:
+      - alert: SelvedgeCaExpires
+        expr: min by (job) (selvedge_ca_left_seconds) < 60 * 86400
+        for: 1h
+        labels: {severity: ticket}
+        annotations:
+          summary: "the certificate authority expires in {{ $value | humanizeDuration }}"
+          runbook: runbooks/SE0426.md
       - alert: SelvedgeCertificateEnds
         expr: selvedge_broker_certificate_left_seconds < 5 * 86400
         for: 1h

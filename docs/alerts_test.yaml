@@ -305,6 +305,20 @@ tests:
             exp_annotations:
               summary: "b1:9443 uses 90% of its open-file limit"
               runbook: runbooks/SE0406.md
+  - name: SelvedgeCaExpires
+    interval: 1m
+    input_series:
+      - series: 'selvedge_ca_left_seconds{job="selvedge",instance="b1:9443"}'
+        values: 4320000x100
+    alert_rule_test:
+      - {alertname: SelvedgeCaExpires, eval_time: 30m, exp_alerts: []}
+      - alertname: SelvedgeCaExpires
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: {job: "selvedge", severity: "ticket"}
+            exp_annotations:
+              summary: "the certificate authority expires in 50d 0h 0m 0s"
+              runbook: runbooks/SE0426.md
   - name: SelvedgeCertificateEnds
     interval: 1m
     input_series:

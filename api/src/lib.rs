@@ -16,6 +16,8 @@ pub mod agents;
 pub mod audit;
 pub mod audit_export;
 pub mod backups;
+pub mod ca;
+pub mod ca_import;
 pub mod change;
 pub mod channels;
 pub mod cluster;

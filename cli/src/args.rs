@@ -150,6 +150,9 @@ pub enum Command {
     /// Create, list and verify encrypted backups
     #[command(subcommand, alias = "backups")]
     Backup(backup::Command),
+    /// Show, renew or rotate the certificate authority (CA)
+    #[command(subcommand)]
+    Ca(crate::command::ca::Command),
     /// Manage connectors, which run next to private applications
     #[command(subcommand, alias = "connectors")]
     Connector(connector::Command),

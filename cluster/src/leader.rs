@@ -311,7 +311,7 @@ impl Core {
 /// Checks a request from a local socket against what the state does not know: who votes, and what their clocks show.
 fn refuse_rescue(core: &Core, command: &Command) -> Option<Answer> {
     let finalises = matches!(command.body, Body::RaiseMinVersion(_)) && command.actor.kind == ActorKind::Broker;
-    if !finalises && !matches!(command.body, Body::RecoverOwner(_) | Body::RewindTime(_)) {
+    if !finalises && !matches!(command.body, Body::RecoverOwner(_) | Body::RecoverFromTheft(_) | Body::RewindTime(_)) {
         return None;
     }
     let refused = |message: String| Answer::Outcome(Outcome::Refused(Rejected::new(RejectedCode::Forbidden, message)));

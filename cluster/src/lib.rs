@@ -46,6 +46,7 @@ mod skew;
 mod snapshot;
 mod status;
 mod transport;
+mod trusted;
 mod tunnel;
 mod version;
 mod watchdog;

@@ -38,6 +38,7 @@ pub mod spec;
 pub mod state;
 #[doc(hidden)]
 pub mod testing;
+pub mod theft;
 pub mod usage;
 pub mod words;
 

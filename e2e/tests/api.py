@@ -24,8 +24,11 @@ LAST = ("/made/revoke", "/tokens/{id}", "/cluster/brokers/{node}/drain", "/clust
 ONLY_REFUSED = {
     "POST /agents/confirm", "POST /agents/delete", "POST /gateways/delete", "POST /portals/delete",
     "POST /devices/delete", "POST /readmit",
+    "POST /ca/import",  # Needs an external CA.
     "POST /workloads/delete", "POST /cluster/brokers/{node}/promote", "DELETE /cluster/brokers/{node}",
     "POST /cluster/transfer", "POST /directories/test", "POST /release", "POST /requests",
+    # These need a CA that only the CLI can create.
+    "POST /ca/renew", "POST /ca/rotate", "POST /ca/finish", "POST /ca/rollback",
 }
 
 urllib3.disable_warnings()
@@ -151,6 +154,9 @@ def succeed():
     call("POST /backups/create", {})
     call("GET /backups")
     call("GET /backups/status")
+    call("GET /ca/csr")
+    call("GET /ca/export")
+    call("GET /ca")
     call("POST /cluster/secret-keys", {"scope": "web"})
     call("POST /cluster/time", {"time_ms": int(time.time() * 1000) + 5_000})
     call("POST /cluster/brokers/{node}/drain", {"draining": False}, {"node": cluster["brokers"][0]["node"]})

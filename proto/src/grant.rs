@@ -27,6 +27,12 @@ pub enum Error {
     Expired,
 }
 
+/// Returns true if a grant was signed by an authority that is still trusted.
+pub fn has_trusted_signer(bytes: &[u8], anchors: &Anchors) -> bool {
+    SignedGrant::decode(bytes)
+        .is_ok_and(|signed| anchors.has_signed(Role::Clients, &[Standing::Trusted], &signed.grant, &signed.signature))
+}
+
 /// Encodes and signs a grant; `sign` creates an ECDSA P-256 SHA-256 signature (DER) with the clients' intermediate key.
 pub fn sign<E>(grant: &LoginGrant, sign: impl FnOnce(&[u8]) -> Result<Vec<u8>, E>) -> Result<Vec<u8>, E> {
     let grant = grant.encode_to_vec();

@@ -7,6 +7,7 @@ pub mod branding;
 pub mod broker_list;
 pub mod browser_grant;
 pub mod cause;
+pub mod certificate_file;
 pub mod clock;
 pub mod codec;
 pub mod congestion;

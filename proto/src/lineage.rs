@@ -35,27 +35,28 @@ pub struct Claim {
 }
 
 impl Claim {
-    /// Returns true if an unbroken chain of renewals leads back from `current` to a certificate that `is_known`.
-    pub fn descends_from(
+    /// Follows an unbroken chain of renewals back from `current`, and returns the first certificate that `is_known`.
+    /// Only that one needs a known authority: a restore may have lost those of the others.
+    pub fn ancestor(
         &self,
         current: &Peer,
         anchors: &Anchors,
         now_ms: u64,
         is_known: impl Fn(&Peer) -> bool,
-    ) -> bool {
+    ) -> Option<Peer> {
         let mut key = current.spki_sha256;
         for renewal in self.renewals.iter().take(RENEWALS_MAX) {
             // A crash can leave the endorsement of a key that was never used.
             if renewal.csr != successor(&key) {
                 continue;
             }
-            match verify_at_any_age(renewal, anchors, now_ms).ok().filter(|peer| peer.id == current.id) {
-                Some(peer) if is_known(&peer) => return true,
-                Some(peer) => key = peer.spki_sha256,
-                None => return false,
+            let peer = renewal.verify_key_only().ok().filter(|peer| peer.id == current.id)?;
+            if is_known(&peer) && verify_at_any_age(renewal, anchors, now_ms).is_ok() {
+                return Some(peer);
             }
+            key = peer.spki_sha256;
         }
-        false
+        None
     }
 }
 
@@ -90,9 +91,13 @@ mod tests {
         let known = [first.peer().unwrap(), other.peer().unwrap()];
         let descends = |renewals: Vec<Renewal>| {
             let claim = Claim { request: Renewal::new(&third, Vec::new()).unwrap(), name: String::new(), renewals };
-            claim.descends_from(&third.peer().unwrap(), &cluster.anchors, NOW_MS + 35 * DAY_MS, |it| known.contains(it))
+            let now_ms = NOW_MS + 35 * DAY_MS;
+            claim.ancestor(&third.peer().unwrap(), &cluster.anchors, now_ms, |it| known.contains(it)).is_some()
         };
         assert!(descends(vec![link(&third, &other), link(&second, &third), link(&first, &second)]));
+        let of_lost_authority = Cluster::new().member(Kind::Connector, "a");
+        assert!(descends(vec![link(&of_lost_authority, &third), link(&first, &of_lost_authority)]));
+        assert!(!descends(vec![link(&of_lost_authority, &third)]));
         assert!(!descends(vec![link(&first, &second)]));
         assert!(!descends(vec![link(&second, &third)]));
         assert!(!descends(vec![link(&other, &third)]));

@@ -102,6 +102,14 @@ impl Renewal {
         self.verify_under(Issuers::Known, anchors, now_ms)
     }
 
+    /// Verifies only that the requester has the certificate's key. Anybody could have written its other fields.
+    pub fn verify_key_only(&self) -> Result<Peer, Error> {
+        let leaf = CertificateDer::from(self.certificate.as_slice());
+        let peer = Peer::of_verified_leaf(&leaf)?;
+        let has_key = tls::has_signed(&leaf, &signed_bytes(&self.certificate, &self.csr), &self.signature);
+        if has_key { Ok(peer) } else { Err(Error::Signature) }
+    }
+
     fn verify_under(&self, issuers: Issuers, anchors: &Anchors, now_ms: u64) -> Result<Peer, Error> {
         let leaf = CertificateDer::from(self.certificate.as_slice());
         let (_, end_ms) = leaf_validity_ms(&leaf)?;

@@ -6,6 +6,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use selvedge_api::access::{LoginsOf, MadeBy};
 use selvedge_api::agents::Confirmation;
+use selvedge_api::ca::EndRotation;
 use selvedge_api::cluster::Drain;
 use selvedge_api::machines::{Deletion, ReadmissionAnswer, ReleaseAsked, Revoke};
 use selvedge_api::people::{GroupRole, Which, WhichLocalUser};
@@ -81,6 +82,12 @@ pub(super) async fn act(visitor: Visitor, Form(sent): Form<Sent>) -> Response {
         "revoke-key" | "revoke-token" | "revoke-portal-token" if is_id(&subject) => {
             let path = format!("/api/v1/{}s/{subject}", action.trim_start_matches("revoke-"));
             change(&visitor, "DELETE", &path, &()).await
+        }
+        "finish-rotation" => {
+            change(&visitor, "POST", "/api/v1/ca/finish", &EndRotation { fingerprint: subject, force: false }).await
+        }
+        "roll-back-rotation" => {
+            change(&visitor, "POST", "/api/v1/ca/rollback", &EndRotation { fingerprint: subject, force: false }).await
         }
         "remove-role" => {
             change(&visitor, "POST", "/api/v1/groups/role", &GroupRole { group: subject, role: None }).await

@@ -13,6 +13,7 @@ mod applications;
 mod assets;
 mod attention;
 mod audit;
+mod ca;
 mod channels;
 mod chart;
 mod cluster;
@@ -153,6 +154,7 @@ fn live_pages() -> Vec<Route> {
         route("/console/agents", get(agents::page)),
         route("/console/applications", get(applications::page)),
         route("/console/audit", get(audit::page)),
+        route(ca::PATH, get(ca::page)),
         route("/console/cluster", get(cluster::page)),
         route("/console/connectors", get(connectors::page)),
         route("/console/directories", get(directories::page)),

@@ -120,6 +120,12 @@ pub enum Error {
     /// The issuer and the state belong to different clusters.
     #[error("the CA keys belong to cluster `{0}`, but the state belongs to cluster `{1}`")]
     OtherIssuer(String, String),
+    /// A rotation lies between the state and the issuer's files.
+    #[error(
+        "the CA keys and the state are from different stages of a CA rotation: pass `--issuer` with the directories \
+         `issuer` and `node` from the time of the state, or restore a backup"
+    )]
+    OtherAuthority,
     /// A restore or recovery failed.
     #[error(transparent)]
     Restore(#[from] selvedge_cluster::restore::Error),

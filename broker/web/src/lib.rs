@@ -14,6 +14,7 @@ pub mod ask;
 mod auth;
 pub mod backup;
 mod bearer;
+pub mod ca;
 mod change;
 mod download;
 pub mod enrol;

@@ -68,7 +68,7 @@ async fn returned(State(context): State<Arc<Context>>, request: Request) -> Resu
 
 async fn brokers_for(context: Arc<Context>, claim: Claim, source: SocketAddr) -> Result<Json<KnownBrokers>, Problem> {
     let issuer = context.issuer.clone().ok_or_else(|| elsewhere(&context.cluster.state()))?;
-    let peer = proven_at_any_age(&context, &claim.request)?;
+    let peer = returning::identify(&context, &claim.request, Some(&claim))?;
     let state = context.cluster.linearizable(FRESH_WAIT).await?;
     // A change must get its audit record even if the caller disconnects.
     let task = tokio::spawn({
@@ -95,7 +95,7 @@ async fn renew(State(context): State<Arc<Context>>, request: Request) -> Result<
 
 async fn whole(context: &Context, renewal: &Renewal, source: SocketAddr) -> Result<Renewed, Problem> {
     let issuer = context.issuer.clone().ok_or_else(|| elsewhere(&context.cluster.state()))?;
-    let peer = proven_at_any_age(context, renewal)?;
+    let peer = returning::identify(context, renewal, None)?;
     let (state, is_fresh) = match context.cluster.linearizable(FRESH_WAIT).await {
         Ok(state) => (state, true),
         Err(_) if is_shut_out(context, &peer) => (context.cluster.state(), false),

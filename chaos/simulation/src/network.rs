@@ -37,8 +37,14 @@ pub(super) struct SimNetwork {
 impl SimNetwork {
     fn link(testbed: &Testbed, node: u64, other: u64, socket: Socket, dialled: bool) -> io::Result<Link> {
         let id = broker_id(TRUST_DOMAIN, other).map_err(io::Error::other)?;
-        let peer =
-            Peer { id, serial: other.to_string(), spki_sha256: [0; 32], issued_ms: u64::MAX, not_after_ms: u64::MAX };
+        let peer = Peer {
+            id,
+            serial: other.to_string(),
+            spki_sha256: [0; 32],
+            issued_ms: u64::MAX,
+            not_after_ms: u64::MAX,
+            authority: 0,
+        };
         let number = socket.number;
         let name = format!("{}{}{} #{number}", host(node), if dialled { "->" } else { "<-" }, host(other));
         let stream = Recorded {

@@ -141,7 +141,7 @@ pub(crate) fn states(deployment: &Deployment, observed: &Observed) -> Vec<String
 }
 
 fn identities(observed: &Observed) -> Vec<String> {
-    let [before, after] = observed.identities.as_slice() else { return Vec::new() };
+    let [before, .., after] = observed.identities.as_slice() else { return Vec::new() };
     let lost = before.difference(after).map(|(name, id)| format!("{name} lost its identity {id}"));
     lost.chain(after.difference(before).map(|(name, id)| format!("{name} enrolled again as {id}"))).collect()
 }

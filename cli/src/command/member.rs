@@ -107,7 +107,7 @@ pub fn init(init: Init, global: &Global) -> anyhow::Result<ExitCode> {
     output::line(format_args!("cluster  {}\npin      {}", made.cluster_id, made.pin))?;
     match (shown, &init.root_key_out) {
         (Some(key), _) => output::line(format_args!(
-            "\nRoot key (shown only once). Keep it off the brokers' machines; only new issuers need it.\n\n{key}"
+            "\nRoot key (shown only once). Keep it off the brokers' machines; renewing the CA needs it.\n\n{key}"
         ))?,
         (None, Some(path)) => {
             output::line(format_args!("root key {}: move it off the brokers' machines", path.display()))?
@@ -152,6 +152,9 @@ pub async fn join_with(config: &Valid<Config>, token: &str, via: &str) -> anyhow
         bail!("`{via}` returned no broker to join");
     }
     let roles = BrokerRole::parse_list(&answer.roles.join(",")).context("cannot parse the assigned roles")?;
+    if let Some(history) = &answer.authorities {
+        answer.anchors.set(history)?;
+    }
     let reply = JoinReply {
         chain_pem: answer.chain.concat(),
         anchors: answer.anchors,

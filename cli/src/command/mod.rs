@@ -11,6 +11,7 @@ pub mod broker;
 #[cfg(feature = "broker")]
 mod broker_run;
 pub mod bulk;
+pub mod ca;
 pub mod channel;
 #[cfg(feature = "broker")]
 pub mod chaos;
@@ -69,6 +70,7 @@ pub mod revoke;
 pub mod runbook;
 mod service;
 pub mod session;
+mod signers;
 mod simulate;
 pub mod status;
 pub mod suggest;
@@ -156,6 +158,7 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
             output::line(concat!("selvedge ", env!("CARGO_PKG_VERSION"))).map(|()| ExitCode::SUCCESS)
         }
         Command::Backup(command) => backup::run(command, &global).await,
+        Command::Ca(command) => ca::run(command, &global).await,
         Command::Health(args) => health::run(args, &global).await,
         Command::Explain(args) => explain::explain(args, &global).await,
         Command::Discover(args) => discover::run(args, &global).await,

@@ -102,7 +102,7 @@ pub(super) fn say_what_is_next(config: &Valid, invitation: Option<String>) -> an
     }
     output::line(format_args!("console  {}/console", config.login_url()))?;
     if Path::new(ROOT_KEY).exists() {
-        output::line(format_args!("root key {ROOT_KEY}: move it off this machine; only new issuers need it"))?;
+        output::line(format_args!("root key {ROOT_KEY}: move it off this machine; renewing the CA needs it"))?;
     }
     if Path::new(RECOVERY_KEY).exists() {
         output::line(format_args!("backups  daily; move {RECOVERY_KEY} off this machine, because a restore needs it"))?;

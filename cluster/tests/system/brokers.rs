@@ -62,7 +62,7 @@ impl Authority {
         let anchors = Anchors::from_json(&std::fs::read_to_string(dir.join("anchors")).unwrap()).unwrap();
         let issuer = |role: &Role| {
             let key = KeyPair::from_pem(&std::fs::read_to_string(dir.join(role.as_str())).unwrap()).unwrap();
-            Issuer::from_ca_cert_der(anchors.certificate(*role), key).unwrap()
+            Issuer::from_ca_cert_der(&anchors.certificate(*role), key).unwrap()
         };
         let issuers = Role::ALL.iter().map(issuer).collect();
         Self { anchors: Arc::new(anchors), issuers }
@@ -178,6 +178,7 @@ impl Setup {
                 Incoming::own(listener).unwrap(),
                 Arc::new(tls::peer_server(&identity, anchors, NotBefore::judged(), &time).unwrap()),
                 Arc::new(tls::peer_client(&identity, anchors, None, NotBefore::judged(), &time).unwrap()),
+                anchors.clone(),
             ),
             clock: self.clock.clone(),
             seed: Some(self.place(node) as u64),

@@ -133,7 +133,13 @@ async fn handshake(node: u64, mut stream: Box<dyn Stream>) -> io::Result<Link> {
     stream.flush().await?;
     let other = stream.read_u64().await?;
     let id = broker_id(TRUST_DOMAIN, other).map_err(io::Error::other)?;
-    let peer =
-        Peer { id, serial: other.to_string(), spki_sha256: [0; 32], issued_ms: u64::MAX, not_after_ms: u64::MAX };
+    let peer = Peer {
+        id,
+        serial: other.to_string(),
+        spki_sha256: [0; 32],
+        issued_ms: u64::MAX,
+        not_after_ms: u64::MAX,
+        authority: 0,
+    };
     Ok(Link { stream, peer })
 }

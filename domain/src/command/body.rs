@@ -252,6 +252,9 @@ pub enum Body {
     /// Takes cluster time back, for root on the proposing voter.
     #[prost(message, tag = "90")]
     RewindTime(RewindTime),
+    /// Removes stolen brokers, or replaces everything that they knew, for root on the proposing voter.
+    #[prost(message, tag = "151")]
+    RecoverFromTheft(RecoverFromTheft),
     /// Records which problems a destination has been told about. Changes only the state: no journal row.
     #[prost(message, tag = "100")]
     RecordAlerts(RecordAlerts),
@@ -329,7 +332,7 @@ impl Body {
             Self::ChangePasskeys(_) | Self::UseAccount(UseAccount { passkey: 1.., .. }) => 4,
             Self::AcceptInvitation(AcceptInvitation { passkey: Some(key), .. }) if key.has_details() => 4,
             Self::RecordMail(_) => 4,
-            Self::ChangeCa(_) => 4,
+            Self::RecoverFromTheft(_) | Self::ChangeCa(_) => 4,
             Self::CertificateIssued(it) if it.authority != 0 || it.knows.is_some() || !it.replaces.is_empty() => 4,
             Self::Join(join) if join.authority != 0 || join.knows.is_some() => 4,
             Self::ChangeUser(ChangeUser { change: Some(UserChange::Rename(_)), .. }) => 4,
@@ -384,7 +387,7 @@ impl Body {
             | Self::RecordSightings(_)
             | Self::CreatePortalToken(CreatePortalToken { login: Some(_), .. })
             | Self::RevokePortalToken(RevokePortalToken { login: Some(_), .. }) => Some(BrokerRole::Edge),
-            Self::RecoverOwner(_) | Self::RewindTime(_) => Some(BrokerRole::Voter),
+            Self::RecoverOwner(_) | Self::RecoverFromTheft(_) | Self::RewindTime(_) => Some(BrokerRole::Voter),
             // Proposed by the leader.
             Self::CompactJournal(_) | Self::RecordAlerts(_) => Some(BrokerRole::Voter),
             // Proposed by brokers on their own behalf.

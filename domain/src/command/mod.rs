@@ -31,6 +31,7 @@ mod session;
 mod sighting;
 #[cfg(test)]
 mod tests;
+mod theft;
 mod version_1;
 mod web_certificate;
 
@@ -62,6 +63,7 @@ pub use rescue::*;
 pub use secret::*;
 pub use session::*;
 pub use sighting::*;
+pub use theft::*;
 pub use web_certificate::*;
 
 /// Maximum size of an encoded command, in bytes.

@@ -89,6 +89,7 @@ mod sign_out;
 mod site;
 #[cfg(test)]
 pub(crate) mod tests;
+mod theft;
 mod upgrade;
 mod user;
 mod user_list;
@@ -607,6 +608,7 @@ fn dispatch(draft: &mut Draft, body: &Body) -> Result<(), Rejected> {
         Body::KeepJournal(keep) => cluster::keep_journal(draft, keep.keep_ms),
         Body::SetLimit(set) => cluster::set_limit(draft, set),
         Body::RecoverOwner(recover) => cluster::recover_owner(draft, &recover.secret_sha256),
+        Body::RecoverFromTheft(recovery) => theft::recover(draft, recovery),
         Body::RewindTime(back) => rewind::rewind(draft, back),
         Body::SetTime(set) => cluster::set_time(draft, set.time_ms),
         Body::Forget(forget) => forget::forget(draft, &forget.rows),

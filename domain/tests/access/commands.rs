@@ -35,7 +35,7 @@ commands! {
     others:
         Misnamed InitCluster RecoverOwner RewindTime RegisterClient PutBroker RemoveBroker DrainBroker PutSettings Release
         Availability MoveCursors CompactJournal KeepJournal PutSealingKey AddSecretKey ShareSecretKey ResealSecrets
-        RequestReadmission Readmit Retire
+        RequestReadmission Readmit Retire RecoverFromTheft
         CertificateIssued MoveConnector DeleteConnector AssignAddress ReportInventory SetMode ConfirmMode CutSessions
         ChangeCa PutCheckpointKey ReportRollback RecordAlerts RecordMail RecordSightings
         ConfirmLogins AskLoginCode AnswerLoginCode ChangePasskeys UseAccount OrderCertificate PublishSigningKey ShareChallenge;

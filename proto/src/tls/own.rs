@@ -92,19 +92,27 @@ impl Identity {
 
     /// Encodes the chain, leaf first, and then the key as PEM.
     pub fn to_pem(&self) -> Zeroizing<String> {
+        let mut text = Zeroizing::new(self.chain.iter().map(identity::certificate_pem).collect::<String>());
+        text.push_str(&self.key_pem());
+        text
+    }
+
+    /// Encodes the key as PEM.
+    pub fn key_pem(&self) -> Zeroizing<String> {
         let tag = match &**self.key {
             PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
             PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
             _ => "PRIVATE KEY",
         };
         let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
-        let mut text = Zeroizing::new(String::new());
-        for certificate in self.chain.iter() {
-            text.push_str(&identity::certificate_pem(certificate));
-        }
-        let key = Zeroizing::new(pem::encode_config(&pem::Pem::new(tag, self.key.secret_der()), config));
-        text.push_str(&key);
-        text
+        Zeroizing::new(pem::encode_config(&pem::Pem::new(tag, self.key.secret_der()), config))
+    }
+
+    /// The same key with another chain.
+    ///
+    /// **Errors**: as [`Identity::new`].
+    pub fn with_chain(&self, chain: Vec<CertificateDer<'static>>) -> Result<Self, Error> {
+        Identity::new(chain, self.key.clone_key())
     }
 
     /// The certificates, leaf first.

@@ -477,6 +477,7 @@ pub(crate) mod tests {
             id: selvedge_proto::identity::SpiffeId::new("demo.test", kind, &subject.to_string()).unwrap(),
             serial: "01".into(),
             spki_sha256: [key as u8; 32],
+            authority: 0,
             issued_ms: 0,
             not_after_ms: u64::MAX,
         };

@@ -481,6 +481,7 @@ pub(crate) mod tests {
                 id: SpiffeId::new("demo.test", Kind::Client, &device.to_string()).unwrap(),
                 serial: "01".into(),
                 spki_sha256: [0; 32],
+                authority: 0,
                 issued_ms: 0,
                 not_after_ms: u64::MAX,
             },

@@ -139,7 +139,7 @@ async fn greet(
     let state = edge.ground.state();
     let now_ms = edge.ground.now_ms();
     let login = match kind {
-        Kind::Client => Login::of(&hello.grants, &attached.peer, &edge.anchors, now_ms),
+        Kind::Client => Login::of(&state, &hello.grants, &attached.peer, &edge.anchors, now_ms),
         _ => None,
     };
     let (login, grant) = login.unzip();
@@ -196,7 +196,7 @@ async fn greet(
         return Err(why);
     }
     // Checked again after attaching: a revocation is either in this state or finds the attached end.
-    if let Err(unfit) = crate::caller::standing::check(&edge.ground.state(), &end.peer, now_ms) {
+    if let Err(unfit) = standing::check_stream(&edge.ground.state(), &end.peer, now_ms) {
         end.close(unfit.as_str());
     }
     edge.tell_of_drain(&end);
@@ -320,6 +320,12 @@ async fn run(
                 ping_due.as_mut().reset(now.into());
             }
             () = &mut ping_due => {
+                // Without a lease, this broker may have missed the authority's renewal.
+                if edge.ground.lease_open()
+                    && let Err(unfit) = standing::check_authority(&edge.ground.state(), &end.peer, edge.ground.now_ms())
+                {
+                    return edge.expel(end, unfit);
+                }
                 if has_expired(edge, end) {
                     return edge.expel(end, Unfit::Expired);
                 }
@@ -541,7 +547,7 @@ async fn renew(edge: &Edge, end: &End, csr: &[u8]) -> Result<(Vec<Vec<u8>>, Vec<
     }
     let now_ms = edge.ground.now_ms();
     let state = edge.ground.state();
-    crate::caller::standing::check(&state, &end.peer, now_ms).map_err(|unfit| unfit.as_str().to_owned())?;
+    standing::check_stream(&state, &end.peer, now_ms).map_err(|unfit| unfit.as_str().to_owned())?;
     if crate::caller::standing::ephemeral(&state, &end.peer).is_some() {
         return Err("an ephemeral identity is renewed only with a fresh token".into());
     }

@@ -2,6 +2,7 @@
 
 mod admission;
 mod approval;
+mod ca;
 mod carry;
 mod changes;
 mod checkpoints;

@@ -72,6 +72,7 @@ fn examine(context: &Context, of_others: Vec<Finding>) -> Health {
     let (of_web, note) = of_web_role(context, &state, &broker);
     findings.extend(of_web);
     notes.extend(note);
+    notes.extend(crate::ca::health::root_key_note(context, &broker));
     findings.extend(of_others);
     Health { healthy: findings.is_empty(), broker, findings, notes }
 }
@@ -113,6 +114,7 @@ pub(crate) fn of_cluster(context: &Context, state: &Applied, status: &Status) ->
     findings.extend(identity_health::quarantined(state));
     findings.extend(identity_health::cloned(context, state));
     findings.extend(versions(state, status));
+    findings.extend(crate::ca::health::findings(context, state, status.now_ms));
     findings.extend(super::readmissions::finding(state));
     findings.extend(fleet.groups());
     findings.extend(fleet.applications(&context.decider.indexes(state).segments));
@@ -134,7 +136,7 @@ fn of_web_role(context: &Context, state: &Applied, broker: &str) -> (Vec<Finding
     let now_ms = context.cluster.now_ms();
     let mut findings = super::join_rules::findings(context, state);
     findings.extend(certificate::findings(context, broker, now_ms));
-    let Some(report) = context.backups.get().map(|backups| backups.report(now_ms)) else { return (findings, None) };
+    let Some(report) = context.backups.get().map(|backups| backups.report(context)) else { return (findings, None) };
     let note = report.finding.is_none().then_some(report.summary);
     findings.extend(report.finding);
     (findings, note)

@@ -9,6 +9,7 @@ mod audit;
 mod backups;
 mod brokers;
 mod builds;
+mod ca;
 mod certificate;
 mod channels;
 mod config;
@@ -112,6 +113,14 @@ pub(super) fn routes() -> Vec<Described> {
         local(entry(Read, routes!(backups::list))),
         entry(Manage, routes!(backups::create)),
         entry(Own, routes!(backups::set_key)),
+        entry(Read, routes!(ca::show)),
+        entry(Read, routes!(ca::export)),
+        entry(Read, routes!(ca::csr)),
+        entry(Own, routes!(ca::import)),
+        entry(Own, routes!(ca::renew)),
+        entry(Own, routes!(ca::rotate)),
+        entry(Own, routes!(ca::finish)),
+        entry(Own, routes!(ca::roll_back)),
         entry(Read, routes!(secret_keys::list)),
         entry(Own, routes!(secret_keys::rotate)),
         for_leads(entry(Read, routes!(config::list))),

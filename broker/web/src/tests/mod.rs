@@ -1,5 +1,6 @@
 //! Tests the web listener over a real cluster of one broker, with its own issuer and audit journal.
 
+mod ca;
 mod directory;
 mod follow;
 mod groups;
@@ -584,8 +585,8 @@ async fn a_device_gets_a_login_and_a_broker_the_sealed_issuer() {
     let body = json!({ "secret": code, "kind": "device", "name": "laptop", "csr": csr() });
     let device = server.call("POST", "/enrol/v1", "", body).await.expect(201);
     let grant = STANDARD.decode(device["grant"].as_str().unwrap()).unwrap();
-    let anchor = server.context.anchors.certificate(selvedge_proto::identity::Role::Clients);
-    let grant = selvedge_proto::grant::verify(&grant, anchor, server.context.cluster.now_ms()).unwrap();
+    let anchors = &server.context.anchors;
+    let grant = selvedge_proto::grant::verify(&grant, anchors, server.context.cluster.now_ms()).unwrap();
     assert_eq!((json!(grant.user), json!(grant.device)), (user["id"].clone(), device["id"].clone()));
 
     let again = server.key(json!({ "kind": "device", "name": "laptop", "target": "anna" })).await;
