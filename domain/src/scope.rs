@@ -53,7 +53,7 @@ impl Scope {
     }
 
     /// The scopes of all leads together.
-    pub(crate) fn all(state: &State) -> Self {
+    pub fn all(state: &State) -> Self {
         Self { delegations: state.rows().collect() }
     }
 
