@@ -23,6 +23,8 @@ use crate::{Context, Problem, enrol, renew};
 
 /// How often the request of a machine that keeps asking is written again, so that it does not expire.
 const REFRESH_MS: u64 = 12 * 3_600_000;
+/// RFC 5280 allows 20 bytes. A forged serial number could otherwise fill the state.
+const SERIAL_DIGITS_MAX: usize = 40;
 
 /// Returns the certificate of a caller who has its key.
 ///
@@ -33,11 +35,9 @@ pub(crate) fn identify(context: &Context, request: &Renewal, claim: Option<&Clai
     let now_ms = context.cluster.now_ms();
     let is_accounted_for = |peer: &Peer| match state.row::<Certificate>(peer.serial.as_bytes()) {
         Some(row) => row.authority == peer.authority && peer.not_after_ms <= row.not_after_ms && is_known(&state, peer),
-        None => {
-            let is_renewable = |old: Peer| old.authority < peer.authority && !renew::is_too_late(&state, &old, now_ms);
-            peer.not_after_ms <= now_ms + DEVICE_LIFETIME_MS
-                && claim.and_then(|claim| ancestor(context, &state, claim, peer)).is_some_and(is_renewable)
-        }
+        None => claim
+            .and_then(|claim| ancestor(context, &state, claim, peer))
+            .is_some_and(|old| old.authority < peer.authority && could_renew_to(&state, &old, peer, now_ms)),
     };
     renew::proven_at_any_age(context, request).or_else(|refusal| {
         let peer = request.verify_key_only().ok();
@@ -67,23 +67,26 @@ pub(crate) async fn admit(
         ..CertificateIssued::default()
     }
     .in_force(state);
-    if refusal.status != 403 || !state.can_readmit(&certificate) {
+    if refusal.status != 403 || peer.serial.len() > SERIAL_DIGITS_MAX || !state.can_readmit(&certificate) {
         return Err(refusal);
     }
     let now_ms = context.cluster.now_ms();
     let name = clipped(&claim.name);
-    let proof = ancestor(context, state, claim, peer).filter(|_| !renew::is_too_late(state, peer, now_ms));
-    let is_unverified = has_lost_authority(context, state, peer);
+    let is_trusted = matches!(state.authority_standing(peer.authority), AuthorityStanding::Trusted { .. });
+    let proof = ancestor(context, state, claim, peer)
+        .filter(|_| !renew::is_too_late(state, peer, now_ms))
+        .filter(|old| is_trusted || old == peer || could_renew_to(state, old, peer, now_ms));
     let (action, body, answer) = if let Some(old) = proof {
         if standing::check(state, peer, 0) != Err(Unfit::CertificateUnknown) {
             return Err(refusal);
         }
-        if let Some(id) = subject.id().filter(|_| is_unverified) {
+        if let Some(id) = subject.id().filter(|_| !is_trusted) {
             enrol::take(context, Who::Renewals(id))?;
         }
-        let certificate = CertificateIssued { replaces: old.serial, ..certificate }.in_force(state);
+        let knows = state.row::<Certificate>(old.serial.as_bytes()).and_then(|row| row.knows);
+        let certificate = CertificateIssued { replaces: old.serial, knows, ..certificate }.in_force(state);
         ("readmit", Body::CertificateIssued(certificate), Ok(()))
-    } else if state.has_version_4() && !is_unverified {
+    } else if state.has_version_4() && !has_lost_authority(context, state, peer) {
         let waiting = waiting(state, subject, peer);
         if state.row::<Readmission>(&peer.spki_sha256).is_some_and(|row| now_ms < row.asked_ms + REFRESH_MS) {
             return Err(waiting);
@@ -123,6 +126,11 @@ fn ancestor(context: &Context, state: &State, claim: &Claim, peer: &Peer) -> Opt
         return Some(peer.clone());
     }
     claim.ancestor(peer, &context.anchors, context.cluster.now_ms(), |old| is_known(state, old))
+}
+
+/// Returns true if a renewal of `old` would give at least as much as `new`, which may be forged.
+fn could_renew_to(state: &State, old: &Peer, new: &Peer, now_ms: u64) -> bool {
+    !renew::is_too_late(state, old, now_ms) && new.not_after_ms <= now_ms + DEVICE_LIFETIME_MS
 }
 
 fn is_known(state: &State, peer: &Peer) -> bool {
