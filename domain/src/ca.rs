@@ -3,10 +3,11 @@
 //! A machine acknowledges a new authority by renewing its certificate, so certificate rows answer both questions.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::State;
 use crate::command::Subject;
+use crate::enrolled::Enrolled;
 use crate::rows::{Broker, Ca, CaPhase, Certificate, EnrolKind, Ephemeral, Workload};
 
 /// The kind in the SPIFFE ID of a broker.
@@ -57,18 +58,15 @@ impl Ca {
 }
 
 impl State {
-    /// Everything that has a certificate which it can use or renew, brokers first. Slow: scans whole tables.
+    /// Everything that has a certificate, however long it has been offline; brokers first. Slow: scans whole tables.
     pub fn certificate_holders(&self, now_ms: u64) -> Vec<Holder> {
         let mut holders: Vec<Holder> = self.broker_holders().into_iter().map(|(_, holder)| holder).collect();
-        for (id, mut rows) in self.certificates_by_id(|kind| kind != BROKER) {
-            let Ok(id) = id.parse() else { continue };
-            let enrolled = EnrolKind::WITH_ID.into_iter().find_map(|kind| self.enrolled(kind.subject(id)?));
-            let Some(enrolled) = enrolled.filter(|enrolled| !enrolled.revoked) else { continue };
-            rows.retain(|row| row.generation == enrolled.generation);
-            match self.by_id::<Workload>(id) {
-                // Instances disappear without notice, and renewals from before rules version 4 are not marked.
+        for (enrolled, mut rows) in self.machine_certificates() {
+            // Instances of a workload disappear without notice, and renewals from before rules version 4 are not marked.
+            let is_in_use = |row: &Certificate| !row.renewed && now_ms < row.not_after_ms;
+            match self.by_id::<Workload>(enrolled.id).filter(|_| rows.iter().any(is_in_use)) {
                 Some(workload) => {
-                    rows.retain(|row| !row.renewed && now_ms < row.not_after_ms);
+                    rows.retain(is_in_use);
                     rows.truncate(usize::try_from(workload.instances.max(1)).unwrap_or(usize::MAX));
                 }
                 None => rows.truncate(1),
@@ -104,6 +102,20 @@ impl State {
             (broker, holder)
         };
         self.broker_certificates().into_iter().map(with_holder).collect()
+    }
+
+    /// The row key of the newest certificate of each device, workload and machine that is not revoked.
+    pub(crate) fn last_certificates(&self) -> BTreeSet<Vec<u8>> {
+        self.machine_certificates().filter_map(|(_, rows)| Some(rows.into_iter().next()?.serial.into_bytes())).collect()
+    }
+
+    fn machine_certificates(&self) -> impl Iterator<Item = (Enrolled, Vec<Certificate>)> {
+        self.certificates_by_id(|kind| kind != BROKER).into_iter().filter_map(move |(id, mut rows)| {
+            let id = id.parse().ok()?;
+            let enrolled = EnrolKind::WITH_ID.into_iter().find_map(|kind| self.enrolled(kind.subject(id)?))?;
+            rows.retain(|row| row.generation == enrolled.generation);
+            (!enrolled.revoked).then_some((enrolled, rows))
+        })
     }
 
     fn broker_certificates(&self) -> Vec<(Broker, Vec<Certificate>)> {

@@ -1,5 +1,5 @@
 use super::{Draft, ca};
-use crate::command::{CaStep, CertificateIssued, ChangeCa, PutSealingKey, Revoke, Subject};
+use crate::command::{CaStep, CertificateIssued, ChangeCa, Forget, PutSealingKey, Revoke, Subject};
 use crate::rows::AuthorityStanding::{Compromised, Retired, Trusted, Unknown};
 use crate::rows::{CaAuthority, CaImported, Certificate, EnrolKind, KeyShare};
 use crate::testing::{NODE, Replica, SEALING_KEY, authority, broker, change_ca, enrol, key};
@@ -133,6 +133,26 @@ fn each_instance_blocks_while_it_is_connected_or_needs_an_upgrade() {
     assert_eq!(blocking(&replica), [2, 1]);
     replica.done(replica.owner(), Body::Revoke(Revoke { subject: Some(billing) }));
     assert_eq!(blocking(&replica), [0, 0]);
+}
+
+#[test]
+fn an_old_build_keeps_its_last_certificate_and_blocks_until_it_is_revoked() {
+    let mut replica = published();
+    let billing = workload(&mut replica);
+    certify(&mut replica, billing, 0, None, "");
+    let last = certify(&mut replica, billing, 0, None, "");
+    let kept_after_a_year = |replica: &mut Replica| {
+        replica.now_ms += 365 * 86_400_000;
+        let rows = replica.state.over(replica.now_ms);
+        replica.done(Actor::BROKER, Body::Forget(Forget { rows }));
+        Vec::from_iter(replica.state.rows::<Certificate>().map(|row| row.serial))
+    };
+    assert_eq!(kept_after_a_year(&mut replica), [last]);
+    step(&mut replica, CaStep::Start(authority(5)));
+    certify(&mut replica, OWN, 0, Some(5), "");
+    assert_eq!(blocking(&replica), [1, 1]);
+    replica.done(replica.owner(), Body::Revoke(Revoke { subject: Some(billing) }));
+    assert!(kept_after_a_year(&mut replica).is_empty());
 }
 
 #[test]

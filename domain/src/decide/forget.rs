@@ -118,8 +118,13 @@ impl State {
     /// Rows that are no longer needed. Slow: scans whole tables.
     pub fn over(&self, now_ms: u64) -> Vec<RowKey> {
         let mut over = Vec::new();
-        self.find_over::<Idempotency>(now_ms, &mut over);
         self.find_over::<Certificate>(now_ms, &mut over);
+        if !over.is_empty() {
+            // These say which key and which authority an offline machine has, and whether it needs an upgrade.
+            let last = self.last_certificates();
+            over.retain(|row| !last.contains(&row.key));
+        }
+        self.find_over::<Idempotency>(now_ms, &mut over);
         self.find_over::<EnrolKey>(now_ms, &mut over);
         self.find_over::<Enrolment>(now_ms, &mut over);
         self.find_over::<Login>(now_ms, &mut over);

@@ -36,6 +36,13 @@ fn a_deny_covers_a_renamed_user_and_whoever_takes_the_name() {
 }
 
 #[test]
+fn only_an_owner_rotates_the_ca_and_no_verdict_changes() {
+    let signed_in = [Apply(Provider("demo", "one", true, 3_600)), SignIn("demo/bob", Laptop, "sales")];
+    holds(0, &[&signed_in[..], &[RotateCa(true), RotateCa(false), RotateCa(true)]].concat());
+    holds(1, &[NewToken(Admin), ActAs(0), RotateCa(true)]);
+}
+
+#[test]
 fn a_user_who_is_disabled_or_signs_in_with_sso_is_not_renamed() {
     for obstacle in [Disable("local/ann", true), Apply(Provider("local", "one", true, 3_600))] {
         holds(1, &[AddUser("ann", "", false), obstacle, RenameUser("local/ann", "lee")]);

@@ -31,12 +31,12 @@ commands! {
         AddUser ChangeUser AcceptInvitation Disable SetEndDate Expire
         CreateToken RevokeToken PutDirectory CreateEnrolKey RevokeEnrolKey Enrol Revoke DeleteRevoked RevokeMade
         LogIn LogOut LogOutBrowser CreatePortalToken RevokePortalToken Join Leave RemoveEnded
-        ReportFacts RequestAccess AnswerAccess SignOutUser AdoptMade RaiseMinVersion;
+        ReportFacts RequestAccess AnswerAccess SignOutUser AdoptMade RaiseMinVersion ChangeCa;
     others:
         Misnamed InitCluster RecoverOwner RewindTime RegisterClient PutBroker RemoveBroker DrainBroker PutSettings Release
         Availability MoveCursors CompactJournal KeepJournal PutSealingKey AddSecretKey ShareSecretKey ResealSecrets
         RequestReadmission Readmit Retire RecoverFromTheft
         CertificateIssued MoveConnector DeleteConnector AssignAddress ReportInventory SetMode ConfirmMode CutSessions
-        ChangeCa PutCheckpointKey ReportRollback RecordAlerts RecordMail RecordSightings
+        PutCheckpointKey ReportRollback RecordAlerts RecordMail RecordSightings
         ConfirmLogins AskLoginCode AnswerLoginCode ChangePasskeys UseAccount OrderCertificate PublishSigningKey ShareChallenge;
 }

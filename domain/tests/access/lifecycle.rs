@@ -1,4 +1,4 @@
-//! What renaming and disabling may do to access.
+//! What renaming, disabling and rotating the CA may do to access.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,7 @@ pub fn violation(step: Step, [before, after]: [&State; 2], [then, now]: [&Allowe
         _ if now.iter().any(|(_, host)| closed.iter().any(|it| it == host)) => Some("a disabled application is open"),
         Step::DisableObject(Kind::Group | Kind::Segment, _, false) | Step::AsLead(_) => None,
         Step::DisableObject(..) if !now.is_subset(then) => Some("somebody has gained access"),
-        Step::Rename(..) if now != then => Some("a verdict has changed"),
+        Step::Rename(..) | Step::RotateCa(_) if now != then => Some("a verdict has changed"),
         _ => enables.then_some("an object was enabled"),
     }
 }

@@ -86,6 +86,8 @@ pub enum Step {
     LimitKeyLife(u32),
     Wait(u32),
     SetTime(u32),
+    /// A whole rotation, which is finished or else rolled back.
+    RotateCa(bool),
     OtherCommands,
 }
 
@@ -227,7 +229,7 @@ fn one_of_each(random: &mut StdRng) -> Vec<Step> {
         any!([RevokeMade(number), Adopt(number), SignOut(user)]),
         any!([RevokeDevice(number, mostly), RevokeWorkload(mostly)]),
         any!([Report(number, mostly), Approve(user, mostly)]),
-        any!([LimitKeyLife(life_s), OtherCommands]),
+        any!([LimitKeyLife(life_s), OtherCommands, RotateCa(mostly)]),
         any!([Wait(301), Wait(life_s), SetTime(301)]),
     ]
 }

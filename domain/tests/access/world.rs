@@ -376,11 +376,38 @@ impl World {
                 self.admin(Body::SetTime(SetTime { time_ms: state.time_ms() + u64::from(seconds) * 1_000 }))?;
                 self.replica.now_ms = self.state().time_ms();
             }
+            Step::RotateCa(finishes) => self.rotate_ca(finishes)?,
             Step::OtherCommands => {
                 for body in commands::others() {
                     self.broker(body.clone()).or_else(|| self.admin(body));
                 }
             }
+        }
+        Some(())
+    }
+
+    fn rotate_ca(&mut self, finishes: bool) -> Option<()> {
+        // Forced, because other brokers only enrol here.
+        let change = |state: &State, step| Body::ChangeCa(ChangeCa { force: true, ..testing::change_ca(state, step) });
+        if self.state().ca().is_none() {
+            self.broker(change(self.state(), CaStep::Publish(testing::authority(0))))?;
+            self.broker(Body::PutSealingKey(PutSealingKey { public_key: testing::SEALING_KEY.to_vec() }))?;
+        }
+        let serial = self.state().ca()?.newest_serial + 1;
+        let end = if finishes { vec![CaStep::Finish(())] } else { vec![CaStep::RollBack(()), CaStep::Abandon(())] };
+        for step in [CaStep::Start(testing::authority(serial)), CaStep::SignNew(())].into_iter().chain(end) {
+            self.admin(change(self.state(), step))?;
+            let ca = self.state().ca()?;
+            self.broker(Body::CertificateIssued(CertificateIssued {
+                serial: ca.revision.to_string(),
+                subject: format!("spiffe://demo.test/broker/{NODE}"),
+                key_sha256: vec![1; 32],
+                not_after_ms: u64::MAX,
+                of: Some(Subject::Broker(NODE)),
+                authority: ca.signing().serial,
+                knows: Some(serial),
+                replaces: (ca.revision - 1).to_string(),
+            }))?;
         }
         Some(())
     }

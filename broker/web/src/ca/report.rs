@@ -116,7 +116,9 @@ fn machines(context: &Context, state: &State, now_ms: u64) -> Vec<Machine> {
     };
     let mut machines = Vec::new();
     for holder in state.certificate_holders(now_ms) {
-        let connected = is_connected(holder.subject);
+        // A workload counts as connected while any instance is, but one with an expired certificate cannot be.
+        let has_expired = matches!(holder.subject, Subject::Workload(_)) && holder.not_after_ms <= now_ms;
+        let connected = !has_expired && is_connected(holder.subject);
         machines.push((holder, connected));
     }
     machines.sort_by_key(|(holder, connected)| (holder.subject.id().is_some(), !holder.needs_upgrade(), !*connected));
