@@ -83,6 +83,11 @@ impl Core {
             }
             Body::RemoveBroker(RemoveBroker { node })
             | Body::Revoke(Revoke { subject: Some(Subject::Broker(node)) }) => Box::pin(self.needed(node)).await?,
+            Body::RecoverFromTheft(ref recovery) => match recovery.stolen[..] {
+                [] => None,
+                [node] => Box::pin(self.needed(node)).await?,
+                _ => Some(Rejected::new(RejectedCode::Invalid, "brokers must be removed one at a time")),
+            },
             Body::PutSettings(PutSettings { lease_ms, .. }) if lease_ms < self.lease_ms_min => {
                 let message = format!(
                     "the lease must be at least {} ms: with this `preset`, a shorter one expires during elections",

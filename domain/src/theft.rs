@@ -14,6 +14,8 @@ use crate::{Envelope, Event, Id, State};
 /// Lifetimes of certificates before rules version 4, whose rows have no time of issue.
 const MACHINE_LIFETIME_MS: u64 = 7 * 86_400_000;
 const BROKER_LIFETIME_MS: u64 = 30 * 86_400_000;
+/// A broker keeps a key for at least this long after it was certified.
+const BROKER_KEY_MS_MIN: u64 = BROKER_LIFETIME_MS / 3 - 3_600_000;
 
 /// Reads the event journal from its first retained event.
 pub struct Review {
@@ -75,10 +77,14 @@ impl Review {
     pub fn unconfirmed_brokers(&self, state: &State) -> Vec<Broker> {
         let rows: Vec<Certificate> =
             state.rows::<Certificate>().filter(|row| !row.revoked && node_of(row).is_some()).collect();
+        // The broker has replaced such a key since the operator read it, and would be locked out. `renewed` alone does
+        // not show that, because the thief can set it.
+        let is_replaced =
+            |row: &Certificate| row.renewed && state.time_ms().saturating_sub(issued_ms(row)) >= BROKER_KEY_MS_MIN;
         let is_unconfirmed = |broker: &Broker| {
             let own = || rows.iter().filter(|row| node_of(row) == Some(broker.node));
             let is_changed = self.suspects.is_incomplete || self.changed_brokers.contains(&broker.node);
-            !own().any(|row| self.suspects.confirms(row))
+            !own().any(|row| self.suspects.confirms(row) && !is_replaced(row))
                 && (is_changed || own().any(|row| self.suspects.has_certificate(row)))
         };
         state.rows::<Broker>().filter(|broker| !broker.removed && is_unconfirmed(broker)).collect()

@@ -19,7 +19,7 @@ use selvedge_domain::command::{CertificateIssued, Subject};
 use selvedge_domain::rows::{Broker, BrokerRole, Certificate};
 use selvedge_domain::{Asker, Body, RejectedCode, State};
 use selvedge_proto::https;
-use selvedge_proto::identity::{self, Anchors, Kind};
+use selvedge_proto::identity::{self, Anchors, Kind, Standing};
 use selvedge_proto::renewal::{self, Renewed};
 use selvedge_proto::tls::{self, Identity, Renewable, TimeSource};
 use tokio_util::sync::CancellationToken;
@@ -121,8 +121,11 @@ impl Renewal {
         }
         let issuer = self.issuer.as_ref().filter(|issuer| issuer.holds(self.anchors.signing_serial()));
         let is_valid = left_ms > 0 && begin_ms <= (self.time)();
-        // If this broker has missed a rotation, the others accept only a key that the log has recorded.
-        let key = if issuer.is_some() && !is_valid { self.own.now().key_pem() } else { tls::new_key_and_csr()?.0 };
+        // Under a dropped authority, the others accept only a recorded key, and after an emergency only a confirmed one.
+        // So the key stays if the log cannot record a new one, and during a rotation, which an emergency may interrupt.
+        let is_compromised = self.anchors.standing(self.own.now().peer()?.authority) == Standing::Compromised;
+        let keeps_key = (issuer.is_some() && !is_valid) || (is_fresh && !is_compromised);
+        let key = if keeps_key { self.own.now().key_pem() } else { tls::new_key_and_csr()?.0 };
         let csr = tls::csr_knowing(&key, self.known_authority())?;
         let chain_pem = match issuer {
             Some(issuer) => self.sign(issuer, &csr, is_valid).await?,

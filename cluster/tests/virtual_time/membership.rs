@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use selvedge_cluster::{LogLimits, MEMBERS_MAX};
-use selvedge_domain::Body;
-use selvedge_domain::command::{PutBroker, RemoveBroker};
+use selvedge_domain::command::{PutBroker, RecoverFromTheft, RemoveBroker};
+use selvedge_domain::{Asker, Body};
 use tempfile::TempDir;
 
 use crate::brokers::{Broker, PATIENCE, Setup, has_token, init, lead, leader_of, simulate, token, until};
@@ -274,6 +274,9 @@ fn a_voter_without_which_there_is_no_majority_is_not_removed() {
         until("the dead one has been silent for a while", || silent_ms().is_some_and(|ms| ms > 2_000)).await;
         let refused =
             asker.cluster.propose(asker.owner(), Body::RemoveBroker(RemoveBroker { node }), None).await.unwrap_err();
+        assert!(refused.to_string().contains("is needed for a majority"), "{refused}");
+        let stolen = Body::RecoverFromTheft(RecoverFromTheft { stolen: vec![node], rotation: None });
+        let refused = asker.cluster.propose(Asker::BROKER, stolen, None).await.unwrap_err();
         assert!(refused.to_string().contains("is needed for a majority"), "{refused}");
         assert_eq!(voters(asker), 3);
         // The dead one can be removed, and then the other, unless it leads.

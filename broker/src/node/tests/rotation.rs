@@ -48,6 +48,7 @@ impl Brokers {
 #[tokio::test(flavor = "multi_thread")]
 async fn brokers_follow_a_rotation_whether_they_join_during_it_or_miss_all_of_it() {
     let mut brokers = Brokers::of(3).await;
+    let key = brokers.machines[1].identity().peer().unwrap().spki_sha256;
     brokers.machines[2].stop().await;
     brokers.force(Phase::TrustBoth).await;
     let without_keys = brokers.join("edge").await;
@@ -58,6 +59,7 @@ async fn brokers_follow_a_rotation_whether_they_join_during_it_or_miss_all_of_it
     let serial = brokers.machines[0].cluster().state().ca().unwrap().newest_serial;
     let is_renewed = |machine: &Machine| machine.identity().peer().unwrap().authority == serial;
     until("every certificate is from the new authority", || brokers.running().all(is_renewed)).await;
+    assert_eq!(brokers.machines[1].identity().peer().unwrap().spki_sha256, key, "a confirmed key stays valid");
     for machine in &brokers.machines[..without_keys] {
         until("only the new keys are on disk", || machine.issuer().holds(serial) && !machine.issuer().holds(0)).await;
     }

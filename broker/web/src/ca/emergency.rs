@@ -131,7 +131,13 @@ pub async fn rotate(
         suspects,
     };
     let body = Body::RecoverFromTheft(RecoverFromTheft { stolen: Vec::new(), rotation: Some(Box::new(rotation)) });
-    operator.propose(context, "ca.emergency", "cluster", body).await?;
+    if let Err(problem) = operator.propose(context, "ca.emergency", "cluster", body).await {
+        // The rotation can end the connection that its own result would have arrived on.
+        let is_committed = |state: Arc<State>| state.ca().is_some_and(|ca| ca.document == history.to_bytes());
+        if !context.newest().await.is_ok_and(is_committed) {
+            return Err(problem);
+        }
+    }
     // The operator's next command needs the new keys. The rotation is committed, so a delay is no error.
     let deadline = tokio::time::Instant::now() + SETTLE_TIMEOUT;
     while !super::issuer(context)?.holds(history.newest().serial) && tokio::time::Instant::now() < deadline {
@@ -150,13 +156,22 @@ pub fn endpoints(state: &State, first: u64) -> Vec<String> {
 /// Returns once the stolen brokers no longer receive the log, which will contain the new knock secret.
 async fn remove_stolen(context: &Arc<Context>, operator: &Operator, theft: &Theft) -> Result<(), Problem> {
     let state = context.newest().await?;
-    let stolen = stolen_brokers(&state, theft, context.cluster.node())?;
-    for broker in stolen.iter().filter(|broker| !broker.removed) {
-        let body = Body::RecoverFromTheft(RecoverFromTheft { stolen: vec![broker.node], rotation: None });
-        operator.propose(context, "broker.remove", &format!("broker/{}", broker.node), body).await?;
+    let mut stolen = stolen_brokers(&state, theft, context.cluster.node())?;
+    // A removal that has begun must end before the next one is allowed.
+    stolen.sort_by_key(|broker| !broker.removed);
+    for broker in stolen {
+        if !broker.removed {
+            let body = Body::RecoverFromTheft(RecoverFromTheft { stolen: vec![broker.node], rotation: None });
+            operator.propose(context, "broker.remove", &format!("broker/{}", broker.node), body).await?;
+        }
+        wait_until_dropped(context, broker.node).await?;
     }
+    Ok(())
+}
+
+async fn wait_until_dropped(context: &Context, node: u64) -> Result<(), Problem> {
     let deadline = tokio::time::Instant::now() + SETTLE_TIMEOUT;
-    while context.cluster.status().members.iter().any(|member| stolen.iter().any(|row| row.node == member.node)) {
+    while context.cluster.status().members.iter().any(|member| member.node == node) {
         if tokio::time::Instant::now() >= deadline {
             let detail = "a stolen broker is still a Raft member, so nothing was rotated: block it at the firewall, \
                           then repeat the command";
@@ -193,7 +208,7 @@ async fn plan(
     if !unconfirmed.is_empty() {
         return Err(Problem::conflict(format!(
             "the thief may have added, changed or certified these brokers: {}. Run `sudo selvedge ca broker-key` on each \
-             that you still control, and pass its output with `--keep`; name the others with `--stolen`",
+             that you still control, and pass its current output with `--keep`; name the others with `--stolen`",
             unconfirmed.join(", ")
         )));
     }
