@@ -534,6 +534,12 @@ impl Link {
                 if let Some(rejected) = rejected(end, &away.reason) {
                     return Err(rejected);
                 }
+                // A planned rotation can finish before this end has presented its new certificate. Direct sessions then
+                // wait for the next stream.
+                if away.reason == "authority_retired" && self.own_authority != end.authority() {
+                    self.is_replaced.store(true, Ordering::Release);
+                    return Err(Error::Closed);
+                }
                 info!(broker = self.broker.name, reason = away.reason, "redirected to another broker");
                 self.leave();
                 end.woken.notify_one();

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use futures::stream::{BoxStream, StreamExt as _};
 use selvedge_broker_audit::clipped;
 use selvedge_broker_core::overload::Level;
-use selvedge_domain::rows::{Certificate, Sighting};
+use selvedge_domain::rows::Sighting;
 use selvedge_domain::{Id, State};
 use selvedge_proto::control::from_broker::Message as Out;
 use selvedge_proto::control::from_end::Message as In;
@@ -19,6 +19,7 @@ use selvedge_proto::feature::{
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::Kind;
 use selvedge_proto::relay::Machine;
+use selvedge_proto::tls::known_authority;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::destinations::Destinations;
@@ -507,7 +508,9 @@ fn hop_failed(edge: &Edge, end: &End, failed: &wire::HopFailed) {
 /// Certifies a new key of an attached end, and binds a person's login to that key.
 async fn renewal(edge: Arc<Edge>, end: Arc<End>, csr: Vec<u8>) {
     let serial = &end.peer.serial;
-    let renewed = if follows_rotation(&edge, &end, &csr) && edge.rotations.begin(serial.clone(), Instant::now()) {
+    let is_prompted =
+        csr.len() <= CSR_BYTES_MAX && edge.ground.state().is_renewal_prompted(serial, known_authority(&csr));
+    let renewed = if is_prompted && edge.rotations.begin(serial.clone(), Instant::now()) {
         renew(&edge, &end, &csr).await.inspect_err(|_| edge.rotations.failed(serial.clone()))
     } else if edge.renewals.begin(end.subject, Instant::now()) {
         let renewed = renew(&edge, &end, &csr).await;
@@ -527,17 +530,6 @@ async fn renewal(edge: Arc<Edge>, end: Arc<End>, csr: Vec<u8>) {
         }
     };
     end.send(Out::Renewed(renewed));
-}
-
-/// Returns true if a renewal replaces a certificate that a change of the authorities has outdated. Each has one such
-/// renewal outside its holder's limit, which the instances of a workload share.
-fn follows_rotation(edge: &Edge, end: &End, csr: &[u8]) -> bool {
-    let row = edge.ground.state().row::<Certificate>(end.peer.serial.as_bytes());
-    let Some((row, history)) = row.zip(edge.anchors.authorities()) else { return false };
-    let newest = Some(history.newest().serial);
-    let is_revised = row.issued_ms < history.revision_ms && history.revision_ms <= edge.ground.now_ms();
-    let is_outdated = row.authority != history.signing().serial || row.knows != newest || is_revised;
-    is_outdated && !row.renewed && csr.len() <= CSR_BYTES_MAX && selvedge_proto::tls::known_authority(csr) == newest
 }
 
 async fn renew(edge: &Edge, end: &End, csr: &[u8]) -> Result<(Vec<Vec<u8>>, Vec<u8>), String> {

@@ -6,6 +6,8 @@ use selvedge_domain::command::{CaStep, CertificateIssued, PutSealingKey, Subject
 use selvedge_domain::rows::CaAuthority;
 use selvedge_domain::testing::{SEALING_KEY, authority, change_ca};
 use selvedge_domain::{Actor, Body};
+use selvedge_proto::control::{Renew, from_broker, from_end};
+use selvedge_proto::tls;
 
 use super::fixture::*;
 use crate::Ground as _;
@@ -13,6 +15,16 @@ use crate::Ground as _;
 async fn step(broker: &TestBroker, step: CaStep) {
     let body = Body::ChangeCa(change_ca(&broker.ground.state(), step));
     broker.enforce(broker.ground.apply(Actor::BROKER, body).1).await;
+}
+
+async fn is_renewed(stream: &mut Attached, knows: u64) -> bool {
+    let (_, csr) = tls::new_key_and_csr_knowing(knows).unwrap();
+    stream.send(from_end::Message::Renew(Renew { csr })).await;
+    let answer = stream.until(|message| match message {
+        from_broker::Message::Renewed(renewed) => Some(renewed.error.is_empty()),
+        _ => None,
+    });
+    answer.await
 }
 
 async fn refusal(broker: &TestBroker) -> Option<String> {
@@ -61,4 +73,17 @@ async fn a_planned_rotation_closes_the_old_authoritys_streams_and_keeps_its_sess
     assert!(broker.edge.judge(&sessions[0], &broker.ground.state()).is_ok());
     client.has_ended().await;
     assert_eq!(refusal(&broker).await.as_deref(), Some("authority_retired"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rotation_allows_one_renewal_beyond_the_limit() {
+    let broker = start_broker().await;
+    let mut client = broker.attach(&broker.client, 1).await;
+    assert!(broker.edge.renewals.begin(broker.client.id, std::time::Instant::now()));
+    broker.ground.apply(Actor::BROKER, Body::PutSealingKey(PutSealingKey { public_key: SEALING_KEY.to_vec() }));
+    step(&broker, CaStep::Publish(authority(0))).await;
+    step(&broker, CaStep::Start(authority(5))).await;
+    assert!(!is_renewed(&mut client, 0).await, "it acknowledges nothing");
+    assert!(is_renewed(&mut client, 5).await);
+    assert!(!is_renewed(&mut client, 5).await);
 }
