@@ -74,6 +74,8 @@ fn dead_connectors_and_their_recovery_reach_mail_prometheus_and_the_audit_log() 
     let wait_for_record = |deployment: &Deployment, name: &str, status: &str| {
         deployment.record("availability.change", |it| it["object_name"] == name && it["status"] == status);
     };
+    // `c2` can be recorded first: a check between its enrolment and its first connection also counts it as down.
+    wait_for_record(&deployment, "c1", "down");
     wait_for_record(&deployment, "c2", "down");
     let metrics = http_get(deployment.brokers[0].ops, "/metrics").expect("metrics");
     assert!(metrics.contains("selvedge_unavailable{kind=\"connector\"} 2"), "{metrics}");
