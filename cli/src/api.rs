@@ -131,6 +131,7 @@ pub struct Client {
     /// `None` leaves the choice to the broker.
     read: Option<Read>,
     seen: Seen,
+    change_timeout: Duration,
 }
 
 /// Query parameters.
@@ -154,7 +155,13 @@ impl Client {
             token: context.token.clone(),
             read,
             seen: Seen::of(context.pin),
+            change_timeout: CHANGE_TIMEOUT,
         })
+    }
+
+    /// Waits for each change as long as brokers work on it: for large changes whose response no retry can repeat.
+    pub fn for_bulk_changes(self) -> Self {
+        Self { change_timeout: QUESTION_TIMEOUT, ..self }
     }
 
     /// Returns one client for each broker that serves `web`, for data that every broker keeps to itself.
@@ -343,7 +350,7 @@ impl Client {
         key: &str,
         throttle: &mut Throttle,
     ) -> Attempt {
-        let mut request = self.request(method.clone(), url).header("idempotency-key", key).timeout(CHANGE_TIMEOUT);
+        let mut request = self.request(method.clone(), url).header("idempotency-key", key).timeout(self.change_timeout);
         if !body.is_null() {
             request = request.json(body);
         }
@@ -501,6 +508,7 @@ mod tests {
             token: Token::new("svt_test"),
             read: None,
             seen: Seen::of([0; 32].into()),
+            change_timeout: CHANGE_TIMEOUT,
         };
         client.ask("/", &serde_json::json!({})).await
     }

@@ -124,7 +124,7 @@ async fn invite<T: Serialize>(
     delivery: Delivery,
     global: &Global,
 ) -> anyhow::Result<ExitCode> {
-    let client = super::client(global)?;
+    let client = super::client(global)?.for_bulk_changes();
     let preview: Verbatim<Invitations> = with_progress(&client, "checking users", client.ask(route, &dry_run)).await?;
     if delivery.dry_run || !preview.problems.is_empty() || preview.users.is_empty() {
         return print_preview(&preview, delivery.json);
@@ -140,7 +140,9 @@ async fn invite<T: Serialize>(
     let done: Verbatim<Invitations> =
         with_progress(&client, &step, client.change(Method::POST, route, &change, Wait::Committed)).await?;
     if done.users.is_empty() {
-        bail!("another request has invited these users meanwhile: get new links with `selvedge user resend`");
+        bail!(
+            "an earlier attempt or another request has invited these users: get new links with `selvedge user resend`"
+        );
     }
     say_notes(&done);
     let saved = path.filter(|path| done.links() > 0 && save(&done, path));

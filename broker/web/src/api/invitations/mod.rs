@@ -12,6 +12,7 @@ mod status;
 mod tests;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
@@ -24,9 +25,13 @@ use selvedge_domain::Body;
 use self::plan::{Plan, Planner};
 use super::accounts::{invitation_link, stored_invitation};
 use crate::auth::Caller;
-use crate::change::Wanted;
+use crate::change::{Changed, Wanted};
 use crate::input::Input;
+use crate::read::POSITION_HEADER;
 use crate::{Context, Problem};
+
+/// How long to wait for this broker to apply a change whose proposal has timed out; within the limit of a request.
+const APPLY_WAIT: Duration = Duration::from_secs(90);
 
 /// Creates and invites up to 10,000 local users: all of them, or none if a row is bad. Existing users are skipped.
 #[utoipa::path(post, operation_id = "import_users", path = "/api/v1/users/import", tag = "identity", request_body = UserImport,
@@ -95,21 +100,43 @@ async fn commit(
     caller: Caller,
     wanted: Wanted,
     action: &'static str,
-    Plan { command, secrets, mut answer }: Plan,
+    Plan { command, secrets, answer }: Plan,
 ) -> Result<Response, Problem> {
     let target = if secrets.len() == 1 { "1 user".to_owned() } else { format!("{} users", secrets.len()) };
-    let changed = context.change(&caller, &wanted, action, &target, Body::InviteUsers(command)).await?;
+    let outcome = context.change(&caller, &wanted, action, &target, Body::InviteUsers(command)).await;
+    deliver(context, outcome, secrets, answer).await
+}
+
+/// Mails or returns the links, if their invitations were stored.
+async fn deliver(
+    context: Arc<Context>,
+    outcome: Result<Changed, Problem>,
+    secrets: Vec<String>,
+    mut answer: Invitations,
+) -> Result<Response, Problem> {
+    let (state, changed) = match outcome.and_then(|changed| Ok((changed.state(&context)?, changed))) {
+        Ok((state, changed)) => (state, Some(changed)),
+        // Applying a long list can outlast its proposal. A retry cannot help: only this request has the secrets.
+        Err(unknown) if unknown.outcome.is_some() => match context.cluster.linearizable(APPLY_WAIT).await {
+            Ok(state) if stored_invitation(&state, &secrets).is_ok() => (state, None),
+            _ => return Err(unknown),
+        },
+        Err(refused) => return Err(refused),
+    };
+    let position = changed.as_ref().map_or(state.position(), |changed| changed.done.position);
     let delivered = tokio::task::spawn_blocking(move || -> Result<Response, Problem> {
-        let state = changed.state(&context)?;
         let (_, expires_ms) = stored_invitation(&state, &secrets)?;
         answer.expires_ms = Some(expires_ms);
-        answer.position = Some(changed.done.position);
+        answer.position = Some(position);
         for (user, secret) in answer.users.iter_mut().zip(&secrets) {
             user.invitation = Some(invitation_link(&context, secret));
         }
         answer.notes.extend(mail::send(&context, &state, &mut answer.users, &secrets, expires_ms));
         answer.users.iter_mut().filter(|user| user.mail_to.is_some()).for_each(|user| user.invitation = None);
-        Ok(changed.answer(StatusCode::OK, answer))
+        Ok(match changed {
+            Some(changed) => changed.answer(StatusCode::OK, answer),
+            None => ([(POSITION_HEADER, position.to_string())], Json(answer)).into_response(),
+        })
     });
     delivered.await.map_err(|error| Problem::internal(&error))?
 }

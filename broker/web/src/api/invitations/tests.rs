@@ -1,7 +1,11 @@
+use selvedge_api::invitations::{Invitations, Invitee};
+use selvedge_cluster::ProposeError;
+use selvedge_domain::Body;
+use selvedge_domain::command::{AddUser, Invite, InviteUsers};
 use selvedge_domain::testing::{apply, objects};
 use serde_json::{Value, json};
 
-use super::{list, mail};
+use super::{deliver, list, mail};
 use crate::testing::{OWNER, Server};
 
 fn read(text: &str) -> String {
@@ -135,4 +139,21 @@ async fn an_unsent_invitation_is_listed_reported_and_resent_alone() {
     let done = post(&server, OWNER, "resend", json!({ "unsent": true, "no_mail": true }), 200).await;
     assert!(done["users"][0]["user_name"] == "a@x.test" && done["users"][1].is_null(), "{done}");
     assert!(!is_reported(2 * mail::UNSENT_MS_MAX));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn links_survive_a_proposal_that_timed_out_if_it_was_applied() {
+    const SECRET: &str = "svi_secret";
+    let server = Server::new().await;
+    let timed_out = || {
+        let answer = Invitations { users: vec![Invitee::default()], ..Invitations::default() };
+        deliver(server.context.clone(), Err(ProposeError::Unknown.into()), vec![SECRET.to_owned()], answer)
+    };
+    assert_eq!(timed_out().await.unwrap_err().status, 504);
+
+    let invite = Invite { secret_sha256: crate::sha256(SECRET).to_vec(), life_ms: 3_600_000, ..Invite::default() };
+    let new = vec![AddUser { user_name: "ann".to_owned(), invite, ..AddUser::default() }];
+    server.as_owner(Body::InviteUsers(InviteUsers { new, resent: Vec::new() })).await;
+    let body = axum::body::to_bytes(timed_out().await.unwrap().into_body(), usize::MAX).await.unwrap();
+    assert!(String::from_utf8_lossy(&body).contains(SECRET));
 }
