@@ -143,7 +143,12 @@ async fn whole(context: &Context, renewal: &Renewal, source: SocketAddr) -> Resu
 
 /// Returns true if the caller is a voter whose certificate has expired.
 fn is_shut_out(context: &Context, peer: &Peer) -> bool {
-    let broker = selvedge_cluster::node_of(peer).and_then(|node| context.cluster.state().broker(node));
+    let state = context.cluster.state();
+    // After a restart, the keys on disk can be newer than the state, in which a stolen broker is then still a member.
+    if state.authority_standing(context.anchors.signing_serial()) == AuthorityStanding::Unknown {
+        return false;
+    }
+    let broker = selvedge_cluster::node_of(peer).and_then(|node| state.broker(node));
     broker.is_some_and(|broker| broker.has(BrokerRole::Voter)) && peer.not_after_ms <= context.cluster.now_ms()
 }
 

@@ -26,6 +26,10 @@ pub(super) fn recover(draft: &mut Draft, recovery: &RecoverFromTheft) -> Result<
     replace_keys(draft, rotation)?;
     let suspects = &rotation.suspects;
     delete_rows(draft, |row: &Certificate| suspects.has_certificate(row));
+    // The thief may have a copy of this broker's disk. Its old key is needed only to stay connected to other brokers.
+    if draft.state.rows::<Broker>().filter(|broker| !broker.removed).count() == 1 {
+        delete_rows(draft, |row: &Certificate| row.subject.contains("/broker/"));
+    }
     delete_rows(draft, |row: &Readmission| !row.rejected);
     revoke_credentials(draft, suspects)?;
     cluster::recover_owner(draft, &rotation.owner_sha256)
@@ -199,6 +203,15 @@ mod tests {
         );
         replica.done(Actor::BROKER, rotation(&replica, key(8, 4)));
         assert_eq!(serials(&replica), ["1", "2", "4"]);
+    }
+
+    #[test]
+    fn the_only_broker_left_gives_up_its_own_old_key() {
+        let (mut replica, _) = robbed();
+        certify(&mut replica, Subject::Broker(NODE), 3);
+        replica.done(Actor::BROKER, Body::RecoverFromTheft(RecoverFromTheft { stolen: vec![8], rotation: None }));
+        replica.done(Actor::BROKER, rotation(&replica, vec![BrokerKey { node: NODE, key_sha256: vec![3; 32] }]));
+        assert_eq!(serials(&replica), ["2"]);
     }
 
     #[test]

@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use selvedge_e2e::hosts::{self, Hosts};
 use selvedge_e2e::network::is_inside;
-use selvedge_e2e::{Deployment, binary, said, sites, text, wait};
+use selvedge_e2e::{Deployment, binary, said, sites, text, wait, wait_for};
+use selvedge_proto::renewal::{self, Renewal};
 use selvedge_proto::tls::{self, Identity};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 const OBJECTS: &str = "{kind: Site, name: here}
 {kind: PortalGroup, name: here, hostname: apps.portal.test}
@@ -68,6 +69,14 @@ fn the_old_keys_convince_no_machine_name_no_successor_and_obtain_no_certificate(
     let since = jiff::Timestamp::now().to_string();
     deployment.start_broker(0);
     let logged = deployment.enrol("workload", "logged", "billing");
+    // The connector renews after the theft, so only its chain of renewals can bring it back.
+    let serial = || identity(&deployment.path("connector")).peer().expect("a certificate").serial;
+    let earlier = serial();
+    deployment.ok(&["ca", "renew", "--root-key", text(&root)]);
+    wait("the connector's renewal", || {
+        let preview = || parsed(&emergency(&deployment, &["--since", &since, "--dry-run"]));
+        serial() != earlier && preview()["report"]["quarantined"].to_string().contains("connector")
+    });
     let rotated = parsed(&emergency(&deployment, &["--since", &since, "--root-key", text(&root)]));
     assert!(rotated["report"]["quarantined"].to_string().contains("billing"), "{rotated}");
 
@@ -82,9 +91,15 @@ fn the_old_keys_convince_no_machine_name_no_successor_and_obtain_no_certificate(
         });
     }
 
+    let stolen = identity(&copy.join("node"));
+    let request = Renewal::new(&stolen, tls::new_key_and_csr().expect("a key").1).expect("a request");
+    let status = wait_for("an answer that is not rate limited", || {
+        Some(deployment.http(0, "POST", renewal::PATH, "", Some(json!(request))).0).filter(|status| *status != 429)
+    });
+    assert_eq!(status, 403, "the broker's own old key");
+
     deployment.kill_broker(0);
     let edge = TcpListener::bind(deployment.brokers[0].edge).expect("the broker's port");
-    let stolen = identity(&copy.join("node"));
     wait_for_refusals(&edge, &stolen, SERVICES.map(|(_, number)| format!("203.0.113.{number}")).into());
     for state in [&laptop, &workload] {
         deployment.spawn("client", &["client", "resolve", "--state", text(state), "wiki.internal"]);
