@@ -21,5 +21,9 @@ pub struct CaCsrs {
 #[serde(deny_unknown_fields)]
 pub struct CaImport {
     /// The three intermediates and every CA above them, including the root: PEM, in any order.
+    #[serde(default)]
     pub certificates: String,
+    /// Instead, remove all imported certificates, and return to the cluster's own root.
+    #[serde(default)]
+    pub remove: bool,
 }

@@ -70,6 +70,14 @@ fn openssl_signs_a_running_cluster_and_its_other_certificates_get_no_access() {
     let imported = succeed(deployment, "selvedge ca import clients.p7b connectors.pem brokers.cer");
     assert!(imported.contains("expires within 90 days"), "{imported}");
     wait_until_verified(deployment, &["ann", "connector"]);
+
+    let same_root = shell(deployment, "selvedge ca rotate --without-root-key --new-root root.key");
+    assert!(said(&same_root).contains("current root key"), "{}", said(&same_root));
+    succeed(deployment, "selvedge ca rotate --root-key root.key --no-wait");
+    assert_eq!(deployment.get("ca")["awaits_import"], true);
+    let removed = deployment.json(&["ca", "import", "--remove", "--json"]);
+    assert_eq!(removed["awaits_import"], false);
+    assert!(removed["authorities"][1]["signed_by"].is_null(), "{removed}");
     assert_eq!(deployment.get("ca")["fingerprint"], fingerprint);
     talk(&mut open);
     session(listener);

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use selvedge_api::ca_import::{CaCsrs, CaImport};
 use selvedge_broker_core::issuer::external::{self, Import, Requirements};
+use selvedge_domain::State;
 use selvedge_domain::command::CaStep;
 use selvedge_domain::rows::{Broker, CaAuthority, CaImported};
 use selvedge_proto::certificate_file;
@@ -32,7 +33,12 @@ pub(super) async fn import(context: &Arc<Context>, operator: &Operator, request:
     if request.certificates.len() > TEXT_BYTES_MAX {
         return Err(Problem::too_large(TEXT_BYTES_MAX));
     }
-    let issuer = super::issuer(context)?;
+    if request.remove != request.certificates.is_empty() {
+        return Err(Problem::invalid("give either `certificates` or `remove`"));
+    }
+    if request.remove {
+        return remove(context, operator).await;
+    }
     let (state, history) = super::published(context).await?;
     let now_ms = context.cluster.now_ms();
     let hosts: Vec<String> =
@@ -52,11 +58,34 @@ pub(super) async fn import(context: &Arc<Context>, operator: &Operator, request:
     if stored.imported == imported {
         return Ok(());
     }
+    store(context, operator, &state, &history, CaAuthority { imported, ..stored }).await
+}
+
+/// Removes the import of each trusted authority. The successor is first, so that a driver cannot start to sign with it.
+async fn remove(context: &Arc<Context>, operator: &Operator) -> Result<(), Problem> {
+    loop {
+        let (state, history) = super::published(context).await?;
+        let ca = state.ca().ok_or_else(super::unpublished)?;
+        let found = ca.next.into_iter().chain([ca.current]).find(|authority| authority.imported.is_some());
+        let Some(stored) = found else { return Ok(()) };
+        store(context, operator, &state, &history, CaAuthority { imported: None, ..stored }).await?;
+    }
+}
+
+async fn store(
+    context: &Arc<Context>,
+    operator: &Operator,
+    state: &State,
+    history: &History,
+    authority: CaAuthority,
+) -> Result<(), Problem> {
+    let action = if authority.imported.is_some() { "ca.import" } else { "ca.remove_import" };
+    let now_ms = context.cluster.now_ms();
     // A revised document makes machines renew, so that their certificates fit the imported ones.
-    let revised = issuer.sign_history(history.revised(now_ms)).map_err(super::refused)?;
-    let fingerprint = stored.fingerprint.clone();
-    let step = CaStep::Import(CaAuthority { imported, shares: Vec::new(), ..stored });
-    operator.propose(context, "ca.import", &fingerprint, super::command(&state, &revised, step, false)).await
+    let revised = super::issuer(context)?.sign_history(history.revised(now_ms)).map_err(super::refused)?;
+    let fingerprint = authority.fingerprint.clone();
+    let step = CaStep::Import(CaAuthority { shares: Vec::new(), ..authority });
+    operator.propose(context, action, &fingerprint, super::command(state, &revised, step, false)).await
 }
 
 /// Verifies an import for the trusted authority whose keys it certifies, and returns that authority's serial.

@@ -1,7 +1,6 @@
 //! `selvedge ca csr` and `selvedge ca import`.
 
 use std::fs;
-use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -39,8 +38,11 @@ pub struct CsrArgs {
 #[derive(Debug, clap::Args)]
 pub struct ImportArgs {
     /// The three signed intermediates and every CA above them: PEM, DER or PKCS #7, in any order
-    #[arg(required = true, value_name = "FILE")]
+    #[arg(required_unless_present = "remove", value_name = "FILE")]
     files: Vec<PathBuf>,
+    /// Remove the imported certificates, and return to the cluster's own root
+    #[arg(long, conflicts_with = "files")]
+    remove: bool,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -60,11 +62,11 @@ pub async fn csr(args: CsrArgs, global: &Global) -> anyhow::Result<ExitCode> {
         let path = args.out.join(name);
         fs::write(&path, pem).with_context(|| format!("cannot write `{}`", path.display()))?;
         if !args.json {
-            writeln!(io::stdout(), "{}", path.display())?;
+            output::line(path.display())?;
         }
     }
     if args.json {
-        output::json_line(&requests)?;
+        output::json(&requests)?;
     } else {
         warn("Have your CA sign each request as a subordinate CA, keeping its subject.");
         warn("Then run `selvedge ca import` with the three certificates and your CA's chain, including its root.");
@@ -80,7 +82,7 @@ pub async fn import(args: ImportArgs, global: &Global) -> anyhow::Result<ExitCod
         let bytes = text_file::read_bytes(path, text_file::BYTES_MAX).with_context(failed)?;
         certificates.push_str(&chain_pem(&certificate_file::parse(&bytes).with_context(failed)?));
     }
-    let request = CaRequest::Import(CaImport { certificates });
+    let request = CaRequest::Import(CaImport { certificates, remove: args.remove });
     let imported: Verbatim<CaStatus> = args.target.open(global)?.ask(request).await?;
     status::print(&imported, args.json)?;
     if let Some(authority) = imported.authorities.iter().find(|authority| authority.signed_by.is_some())

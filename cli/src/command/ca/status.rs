@@ -33,6 +33,11 @@ pub(super) fn print(status: &Verbatim<CaStatus>, as_json: bool) -> anyhow::Resul
     if !status.is_in(CaPhase::Idle) {
         output::line(format_args!("\n{}", clean(&status.progress())))?;
     }
+    if status.is_in(CaPhase::Idle) {
+        let machines = status.authorities.iter().filter(|it| it.state == "signing").flat_map(|it| &it.dependents);
+        let outdated: Vec<Dependent> = machines.filter(|it| it.needs_upgrade).cloned().collect();
+        print_machines("Machines to upgrade before a rotation include", &outdated, outdated.len())?;
+    }
     print_machines("Blocking the next phase", &status.blocking, status.blocking_total)?;
     status.next.iter().try_for_each(|next| output::line(format_args!("\nNext: {}", clean(next))))
 }

@@ -41,9 +41,11 @@ impl RootArgs {
         let is_reused = self.new_root.as_deref().is_some_and(Path::exists);
         let obtain = |path: &Path| if is_reused { RootKey::read(path) } else { RootKey::generate() };
         let new_root = self.new_root.as_deref().map(obtain).transpose()?;
-        if let (Some(old), Some(new)) = (&root, &new_root) {
-            ensure!(old.to_pem().reveal() != new.to_pem().reveal(), "`--new-root` has the same key as `--root-key`");
-        }
+        // With `--without-root-key`, this mistake would keep a stolen key in force.
+        ensure!(
+            new_root.as_ref().is_none_or(|key| key.root_in(history).is_err()),
+            "`--new-root` has the cluster's current root key: name a file that does not exist yet"
+        );
         let now_ms = tls::system_time()();
         let successor = Successor::new(history, root.as_ref(), new_root.as_ref(), compromised_since_ms, now_ms)?;
         if let (Some(path), Some(key)) = (&self.new_root, &new_root) {

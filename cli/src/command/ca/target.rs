@@ -16,6 +16,8 @@ use crate::args::Global;
 use crate::command::config::OfBroker;
 use crate::command::warn;
 use crate::context::Contexts;
+#[cfg(feature = "broker")]
+use crate::install::BROKER_CONFIG;
 
 #[derive(Debug, clap::Args)]
 pub struct Target {
@@ -39,6 +41,11 @@ impl Target {
             return self.open_local(global);
         } else if self.finalise {
             bail!("`--finalise` requires `--local`; from another machine, run `selvedge cluster finalise`");
+        } else if self.of.config != std::path::Path::new(BROKER_CONFIG)
+            && std::env::var_os("SELVEDGE_BROKER_CONFIG").is_none()
+        {
+            // The context may be that of another cluster.
+            bail!("`--config` requires `--local`");
         }
         let context = global.context()?;
         Ok(Ca::Api { client: Box::new(Client::new(&context, global.read)?), pin: context.pin })
