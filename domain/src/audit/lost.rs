@@ -33,6 +33,13 @@ const KINDS: [(Table, &str, &[&str]); 17] = [
     (Table::Connector, "connector", &["group"]),
 ];
 
+/// Describes a later emergency rotation.
+pub const CA_COMPROMISED: &str = "the restored CA keys were reported stolen: keep this broker off the network until you \
+    have repeated `selvedge ca rotate --emergency` (SE0141)";
+/// Describes a later planned rotation.
+pub const CA_REPLACED: &str =
+    "the restored CA was replaced: machines may refuse it until you repeat or finish `selvedge ca rotate` (SE0141)";
+
 /// Describes the differences between the restored state and a later one.
 pub fn between(state: &State, later: &State) -> Vec<String> {
     let mut keys = BTreeSet::new();
@@ -40,6 +47,12 @@ pub fn between(state: &State, later: &State) -> Vec<String> {
         keys.extend(KINDS.iter().position(|(table, ..)| *table as u8 == row.table).map(|at| (at, row.key)));
     }
     let mut lost = Vec::new();
+    if let Some(ca) = later.ca() {
+        let restored = state.ca().unwrap_or_default().current.serial;
+        if restored < ca.current.serial {
+            lost.push(if restored < ca.compromised_below { CA_COMPROMISED } else { CA_REPLACED }.to_owned());
+        }
+    }
     for (at, key) in keys {
         let (table, kind, _) = KINDS[at];
         if state.stored(table, &key) != later.stored(table, &key) {
@@ -58,6 +71,9 @@ pub fn between(state: &State, later: &State) -> Vec<String> {
 
 /// Describes a later event, given its name and its row as JSON.
 pub fn of_event(state: &State, event: &str, row: &Value) -> Vec<String> {
+    if event == "ca.put" {
+        return of_ca(state, row).into_iter().map(str::to_owned).collect();
+    }
     if event != "members.changed" {
         return of_row(state, event, row).into_iter().collect();
     }
@@ -99,6 +115,16 @@ pub fn of_change(state: &State, change: Change) -> Option<String> {
     }
     let from = if old.is_empty() { String::new() } else { format!(" from {}", Value::Object(old)) };
     Some(format!("{kind} `{name}` ({id}) was set{from} to {}", Value::Object(new)))
+}
+
+fn of_ca(state: &State, row: &Value) -> Option<&'static str> {
+    let is_emergency = row["emergency"] == true;
+    let is_replaced = match state.ca() {
+        Some(ca) => row["phase"] == "idle" && row["fingerprint"] != ca.current.fingerprint,
+        // A state from before rules version 4 has no fingerprint to compare.
+        None => is_emergency || row["phase"] == "sign_new",
+    };
+    is_replaced.then_some(if is_emergency { CA_COMPROMISED } else { CA_REPLACED })
 }
 
 fn of_row(state: &State, event: &str, row: &Value) -> Option<String> {

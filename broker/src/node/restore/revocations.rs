@@ -169,6 +169,11 @@ fn take_change(change: &SavedChange, state: &State, beyond: &mut Beyond) {
 
 /// Describes what an administrator has to repeat of a recorded change.
 fn lost_changes(line: &Value, change: &SavedChange, state: &State) -> Vec<String> {
+    match change.action.as_str() {
+        "ca.emergency" => return vec![lost::CA_COMPROMISED.to_owned()],
+        "ca.finish" => return vec![lost::CA_REPLACED.to_owned()],
+        _ => {}
+    }
     let record = line.get("record").filter(|record| record.is_object()).unwrap_or(line);
     match Vec::<Change>::deserialize(&record["changes"]) {
         Ok(changes) => changes.into_iter().filter_map(|change| lost::of_change(state, change)).collect(),
@@ -329,6 +334,19 @@ mod tests {
             "`apply` of `rules`; the record has no details",
         ];
         assert_eq!(lost, expected);
+    }
+
+    #[test]
+    fn later_rotations_of_the_ca_are_listed() {
+        let beyond = merged(
+            r#"{"id":"1-101","event":"ca.put","row":{"fingerprint":"aa","phase":"idle","emergency":false}}
+{"kind":"admin.change","action":"ca.finish","target":"bb","outcome":"done","position":"1-102"}
+{"id":"1-103","event":"ca.put","row":{"fingerprint":"cc","phase":"idle","emergency":true}}
+{"kind":"admin.change","action":"ca.emergency","target":"cluster","outcome":"done","position":"1-104"}
+"#,
+        );
+        let listed = Vec::from_iter(beyond.unwrap().lost.into_iter().map(|(_, text)| text));
+        assert_eq!(listed, [lost::CA_REPLACED, lost::CA_COMPROMISED, lost::CA_COMPROMISED]);
     }
 
     #[test]
