@@ -87,11 +87,14 @@ impl State {
         members.flat_map(|(broker, rows)| rows.into_iter().map(move |row| (broker.node, row.key_sha256))).collect()
     }
 
-    /// Returns true if the CA has changed since a certificate was issued, and the certificate has not been renewed yet.
+    /// Returns true for the first renewal of an outdated certificate by a machine that `knows` the newest authority.
     /// Such a renewal is not rate limited, because all instances of a workload need one at the same time.
-    pub fn is_renewal_prompted(&self, serial: &str) -> bool {
+    pub fn is_renewal_prompted(&self, serial: &str, knows: Option<u64>) -> bool {
         let row = self.row::<Certificate>(serial.as_bytes());
-        row.is_some_and(|row| !row.renewed && row.issued_ms < self.ca_standing.changed_ms)
+        let Some((row, ca)) = row.zip(self.ca()) else { return false };
+        // An enrolment, or an issuer that lags, can produce an outdated certificate after the change.
+        let is_outdated = row.issued_ms < ca.changed_ms || row.knows != knows || row.authority != ca.signing().serial;
+        is_outdated && !row.renewed && knows == Some(ca.newest_serial)
     }
 
     /// Every member. One without a certificate in the log counts as having acknowledged nothing.

@@ -24,7 +24,6 @@ LAST = ("/made/revoke", "/tokens/{id}", "/cluster/brokers/{node}/drain", "/clust
 ONLY_REFUSED = {
     "POST /agents/confirm", "POST /agents/delete", "POST /gateways/delete", "POST /portals/delete",
     "POST /devices/delete", "POST /readmit",
-    "POST /ca/import",  # Needs an external CA.
     "POST /workloads/delete", "POST /cluster/brokers/{node}/promote", "DELETE /cluster/brokers/{node}",
     "POST /cluster/transfer", "POST /directories/test", "POST /release", "POST /requests",
     # These need a CA that only the CLI can create.
@@ -155,6 +154,7 @@ def succeed():
     call("GET /backups")
     call("GET /backups/status")
     call("GET /ca/csr")
+    call("POST /ca/import", {"remove": True})
     call("GET /ca/export")
     call("GET /ca")
     call("POST /cluster/secret-keys", {"scope": "web"})

@@ -106,7 +106,7 @@ async fn whole(context: &Context, renewal: &Renewal, source: SocketAddr) -> Resu
         return Err(Problem::forbidden("an ephemeral identity is renewed only with a fresh token"));
     }
     if let Some(id) = of.id() {
-        if !state.is_renewal_prompted(&peer.serial) {
+        if !state.is_renewal_prompted(&peer.serial, selvedge_proto::tls::known_authority(&renewal.csr)) {
             take(context, Who::Renewals(id))?;
         }
         context.limiter.refund(Who::Enrolments(selvedge_proto::places::prefix(source.ip())), std::time::Instant::now());

@@ -43,7 +43,7 @@ pub enum CaStep {
     /// Sets `own_expires_ms` of the authority with this serial, and drops an expired import.
     #[prost(message, tag = "10")]
     Renew(CaAuthority),
-    /// Sets `imported` of the authority with this serial.
+    /// Sets or clears `imported` of the authority with this serial.
     #[prost(message, tag = "11")]
     Import(CaAuthority),
     /// Adds `shares` to the authority with this serial. Changes only the state: no journal row.

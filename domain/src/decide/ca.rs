@@ -69,8 +69,8 @@ pub(super) fn change(draft: &mut Draft, change: &ChangeCa) -> Result<(), Rejecte
             check_not_expired(authority, now_ms)?;
         }
         (CaStep::Import(signed), _) => {
-            if signed.imported.as_ref().is_none_or(|imported| imported.expires_ms <= now_ms) {
-                return Err(invalid("the imported certificates are missing or have expired"));
+            if signed.imported.as_ref().is_some_and(|imported| imported.expires_ms <= now_ms) {
+                return Err(invalid("the imported certificates have expired"));
             }
             trusted(&mut ca, signed.serial)?.imported.clone_from(&signed.imported);
         }

@@ -122,13 +122,16 @@ fn each_instance_blocks_while_it_is_connected_or_needs_an_upgrade() {
     let billing = workload(&mut replica);
     let old_build = certify(&mut replica, billing, 0, None, "");
     let first = certify(&mut replica, billing, 0, Some(0), "");
-    assert!(!replica.state.is_renewal_prompted(&first));
+    assert!(!replica.state.is_renewal_prompted(&first, Some(0)));
     step(&mut replica, CaStep::Start(authority(5)));
     certify(&mut replica, OWN, 5, Some(5), "");
     assert_eq!(blocking(&replica), [2, 1]);
     let second = certify(&mut replica, billing, 0, Some(5), &first);
     assert_eq!(blocking(&replica), [1, 1]);
-    assert_eq!([&old_build, &first, &second].map(|it| replica.state.is_renewal_prompted(it)), [true, false, false]);
+    assert_eq!(
+        [&old_build, &first, &second].map(|it| replica.state.is_renewal_prompted(it, Some(5))),
+        [true, false, false]
+    );
     step(&mut replica, CaStep::SignNew(()));
     assert_eq!(blocking(&replica), [2, 1]);
     replica.done(replica.owner(), Body::Revoke(Revoke { subject: Some(billing) }));

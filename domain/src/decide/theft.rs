@@ -215,6 +215,25 @@ mod tests {
     }
 
     #[test]
+    fn a_key_that_its_broker_has_replaced_meanwhile_confirms_nothing() {
+        for (days, unconfirmed) in [(1, 0), (10, 1)] {
+            let (mut replica, _) = robbed();
+            replica.now_ms += days * 86_400_000;
+            let renewal = CertificateIssued {
+                serial: "3".to_owned(),
+                subject: "spiffe://demo.test/broker/8".to_owned(),
+                key_sha256: vec![3; 32],
+                of: Some(Subject::Broker(8)),
+                replaces: "1".to_owned(),
+                ..CertificateIssued::default()
+            };
+            replica.done(Actor::BROKER, Body::CertificateIssued(renewal));
+            let review = review(&replica, vec![BrokerKey { node: 8, key_sha256: vec![1; 32] }]);
+            assert_eq!(review.unconfirmed_brokers(&replica.state).len(), unconfirmed, "after {days} days");
+        }
+    }
+
+    #[test]
     fn only_passkeys_known_to_be_older_than_the_theft_are_kept() {
         let (replica, _) = robbed();
         let account = Account { id: Some(Id::new(1, 90)), passkeys: vec![Passkey::default()], ..Account::default() };

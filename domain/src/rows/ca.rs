@@ -174,7 +174,6 @@ pub enum AuthorityStanding {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CaStanding {
     revision: u64,
-    pub(crate) changed_ms: u64,
     newest_serial: u64,
     compromised_below: u64,
     /// Serial and expiry of each trusted authority.
@@ -184,8 +183,8 @@ pub(crate) struct CaStanding {
 impl From<Ca> for CaStanding {
     fn from(ca: Ca) -> Self {
         let trusted = [Some(&ca.current), ca.next.as_ref()].map(|it| it.map(|it| (it.serial, it.expires_ms())));
-        let Ca { revision, changed_ms, newest_serial, compromised_below, .. } = ca;
-        Self { revision, changed_ms, newest_serial, compromised_below, trusted }
+        let Ca { revision, newest_serial, compromised_below, .. } = ca;
+        Self { revision, newest_serial, compromised_below, trusted }
     }
 }
 

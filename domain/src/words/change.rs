@@ -86,6 +86,7 @@ fn phrase(action: &str, target: &str) -> Option<&'static str> {
         "ca.abandon" => "discard the new CA {}",
         "ca.finish" => "finish the rotation to CA {}",
         "ca.import" => "import certificates for CA {}",
+        "ca.remove_import" => "remove the imported certificates of CA {}",
         "ca.renew" => "renew CA {}",
         "ca.rollback" => "roll back the rotation to CA {}",
         "ca.rotate" => "start a rotation to CA {}",

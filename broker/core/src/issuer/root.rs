@@ -100,7 +100,7 @@ impl RootKey {
     }
 
     /// The certificate of this key, if it is the root of a trusted authority.
-    fn root_in(&self, history: &Authorities) -> Result<CertificateDer<'static>, Error> {
+    pub fn root_in(&self, history: &Authorities) -> Result<CertificateDer<'static>, Error> {
         let is_own = |it: &Authority| certifies(&it.root, &self.0);
         match history.trusted().into_iter().find(|it| is_own(it)) {
             Some(found) => Ok(found.root.clone()),
