@@ -87,7 +87,8 @@ impl Cluster {
         let by_itself = next.sign_bytes(Role::Brokers, &bytes).unwrap();
         next.newest().succession = Some(Succession { follows, compromised_since_ms, by_root, by_itself });
         if compromised_since_ms.is_none() {
-            let params = ca(&authority_name(CLUSTER_ID, Role::Brokers, follows + 1));
+            let mut params = ca(&authority_name(CLUSTER_ID, Role::Brokers, follows + 1));
+            params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
             let link = params.signed_by(next.issuers[0].key(), &self.issuers[0]).unwrap();
             next.newest().link = Some(link.der().clone());
         }

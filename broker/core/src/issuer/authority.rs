@@ -44,7 +44,9 @@ impl Intermediate {
     /// Cross-signs a successor's intermediate, so that this one's pin leads to it. Pins do not expire, so nor does this.
     pub(super) fn link(&self, successor: &CertificateDer<'_>) -> Result<CertificateDer<'static>, Error> {
         let (subject, key) = subject_of(successor)?;
-        let params = authority_params(subject, BasicConstraints::Unconstrained, 0, LAST_SECOND * 1000)?;
+        let mut params = authority_params(subject, BasicConstraints::Unconstrained, 0, LAST_SECOND * 1000)?;
+        // Pinned callers of every release require this usage in each certificate below the pinned one.
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         Ok(params.signed_by(&key, &self.issuer)?.der().clone())
     }
 
