@@ -21,6 +21,7 @@ use tonic::Request;
 use crate::core::Core;
 use crate::dial::Purpose;
 use crate::lease::surely_over_ms;
+use crate::listen::Caller;
 use crate::membership::{self, MEMBERS_MAX};
 use crate::metrics::{CLOCK_OFFSET_MS, CREDENTIALS_REFUSED_TOTAL, ENTRY_COMMANDS, QUEUE_COMMANDS, QUEUE_REFUSED_TOTAL};
 use crate::raft_types::{Batch, TypeConfig};
@@ -65,8 +66,10 @@ const CLOCK_AGE_MS_MAX: u64 = 30_000;
 
 /// A command waiting to be put into an entry.
 pub(crate) struct Pending {
-    /// Needs an entry of its own: different rules, or an earlier time, apply to the commands after it.
+    /// Needs an entry of its own: different rules, an earlier time or another CA apply to the commands after it.
     pub(crate) alone: bool,
+    /// The broker that sent it; `None` for the leader's own.
+    pub(crate) sender: Option<Caller>,
     pub(crate) command: Bytes,
     pub(crate) answer: oneshot::Sender<Answer>,
     /// The part of its broker's share that it takes until it is put into an entry.
@@ -155,6 +158,10 @@ pub(crate) async fn batch(core: Arc<Core>, mut queue: mpsc::Receiver<Pending>) {
             answer_all(batch.into_iter().map(|pending| pending.answer).collect(), || Answer::NotLeader(None));
             continue;
         }
+        let batch = without_impostors(&core, batch);
+        if batch.is_empty() {
+            continue;
+        }
         let Some(time_ms) = stamp(&core) else {
             hand_over(&core).await;
             for pending in batch {
@@ -173,7 +180,8 @@ pub(crate) async fn batch(core: Arc<Core>, mut queue: mpsc::Receiver<Pending>) {
             continue;
         }
         if is_barrier {
-            // An entry stamped before a rewind is applied would bring the wrong time back.
+            // An entry stamped before a rewind is applied would bring the wrong time back. The senders of later
+            // commands must be checked against the state after an emergency rotation.
             land(written, answers).await;
             continue;
         }
@@ -184,6 +192,16 @@ pub(crate) async fn batch(core: Arc<Core>, mut queue: mpsc::Receiver<Pending>) {
             landed.notify_one();
         });
     }
+}
+
+/// Drops the commands whose sender an emergency rotation has exposed while they waited: a thief could publish a sealing
+/// key in a member's name, or make itself an owner. A genuine broker retries over a new connection.
+fn without_impostors(core: &Core, batch: Vec<Pending>) -> Vec<Pending> {
+    let state = core.published.state();
+    let is_suspect = |pending: &Pending| pending.sender.as_ref().is_some_and(|sender| sender.may_be_thief(&state));
+    let (dropped, kept): (Vec<Pending>, Vec<Pending>) = batch.into_iter().partition(is_suspect);
+    answer_all(dropped.into_iter().map(|pending| pending.answer).collect(), || Answer::NotLeader(None));
+    kept
 }
 
 /// Answers the commands of an entry once it is written, or as unknown after a timeout.
@@ -242,7 +260,7 @@ impl Core {
         credential: Option<&Credential>,
         bytes: Bytes,
     ) -> Answer {
-        answer_to(self.admit(command, credential, bytes).await).await
+        answer_to(self.admit(command, credential, bytes, None).await).await
     }
 
     /// [`Core::enqueue`] without waiting for the entry.
@@ -251,6 +269,7 @@ impl Core {
         command: &Command,
         credential: Option<&Credential>,
         bytes: Bytes,
+        sender: Option<Caller>,
     ) -> Admitted {
         if !self.leads() {
             return Err(Answer::NotLeader(self.leader().filter(|leader| *leader != self.node)));
@@ -283,8 +302,8 @@ impl Core {
             return Err(Answer::Busy);
         };
         let (answer, answered) = oneshot::channel();
-        let alone = matches!(command.body, Body::RaiseMinVersion(_) | Body::RewindTime(_));
-        match self.queue.try_send(Pending { alone, command: bytes, answer, _place: place }) {
+        let alone = matches!(command.body, Body::RaiseMinVersion(_) | Body::RecoverFromTheft(_) | Body::RewindTime(_));
+        match self.queue.try_send(Pending { alone, sender, command: bytes, answer, _place: place }) {
             Ok(()) => Ok(answered),
             Err(_) => Err(Answer::Busy),
         }
@@ -557,7 +576,7 @@ mod tests {
         let pending = |bytes: usize, alone| {
             let (answer, _) = oneshot::channel();
             let place = shares.take(1, 0).unwrap();
-            Pending { alone, command: vec![0; bytes].into(), answer, _place: place }
+            Pending { alone, sender: None, command: vec![0; bytes].into(), answer, _place: place }
         };
         let (send, mut queue) = mpsc::channel(2 * ENTRY_COMMANDS_MAX);
         let mut entries = |waiting: Vec<Pending>| {

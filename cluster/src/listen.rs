@@ -12,6 +12,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use selvedge_domain::State;
+use selvedge_domain::rows::{AuthorityStanding, Certificate};
 use selvedge_proto::identity::Peer as PeerIdentity;
 use selvedge_proto::peer::peer_server::PeerServer;
 use selvedge_proto::peer::raft_server::RaftServer;
@@ -90,6 +91,20 @@ impl Caller {
             .get::<Self>()
             .cloned()
             .ok_or_else(|| Status::unauthenticated("the call did not come through the peer listener"))
+    }
+
+    /// Returns true if the certificate is from a compromised authority, and the state does not vouch for its key.
+    pub(crate) fn may_be_thief(&self, state: &State) -> bool {
+        let peer = &*self.identity;
+        if state.authority_standing(peer.authority) != AuthorityStanding::Compromised {
+            return false;
+        }
+        let is_own =
+            |row: Certificate| !row.revoked && row.key_sha256 == peer.spki_sha256 && row.subject == peer.id.to_string();
+        // The slow scan finds the key of an issuer that certified itself again without a quorum.
+        let is_recorded = state.row::<Certificate>(peer.serial.as_bytes()).is_some_and(is_own)
+            || state.broker_keys().contains(&(self.node, peer.spki_sha256.to_vec()));
+        self.is_removed(state) || !is_recorded
     }
 
     /// A removed broker's row is kept until the epoch ends, so its removal stays known.

@@ -40,7 +40,7 @@ impl Core {
     /// **Errors**: no correct broker sends such a message.
     pub(crate) async fn take_proposal(
         self: &Arc<Self>,
-        caller: u64,
+        caller: Caller,
         request: wire::ProposeRequest,
     ) -> Result<Answer, Status> {
         // Boxed, so that the many waiting proposals keep neither a decoded command nor the space for one.
@@ -48,14 +48,18 @@ impl Core {
         Ok(answer_to(admitted).await)
     }
 
-    async fn admit_proposal(self: &Arc<Self>, caller: u64, request: wire::ProposeRequest) -> Result<Admitted, Status> {
+    async fn admit_proposal(
+        self: &Arc<Self>,
+        caller: Caller,
+        request: wire::ProposeRequest,
+    ) -> Result<Admitted, Status> {
         let wire::ProposeRequest { command: bytes, credential } = request;
         if bytes.len() > COMMAND_BYTES_MAX {
             return Err(Status::invalid_argument("the command is too large"));
         }
         // Every broker must be able to read what an entry holds, and it must name its true proposer.
         let command = Command::decode(&bytes).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        if command.proposer != caller {
+        if command.proposer != caller.node {
             return Err(Status::permission_denied("the command names another proposer"));
         }
         if command.actor.kind == ActorKind::Bootstrap {
@@ -64,7 +68,7 @@ impl Core {
             ));
         }
         let credential = (!credential.is_empty()).then(|| Credential::new(credential));
-        Ok(self.admit(&command, credential.as_ref(), bytes).await)
+        Ok(self.admit(&command, credential.as_ref(), bytes, Some(caller)).await)
     }
 }
 
@@ -114,7 +118,7 @@ async fn answer_all<A: Future<Output = Result<wire::ProposeAnswer, Status>>>(
 
 async fn answer(core: Arc<Core>, caller: Caller, frame: wire::ProposeFrame) -> Result<wire::ProposeAnswer, Status> {
     let request = frame.request.ok_or_else(|| Status::invalid_argument("the frame has no proposal"))?;
-    let answer = core.take_proposal(caller.node, request).await?;
+    let answer = core.take_proposal(caller, request).await?;
     Ok(wire::ProposeAnswer { tag: frame.tag, reply: Some(reply(answer)) })
 }
 

@@ -43,7 +43,7 @@ fn not_leader(leader: Option<u64>) -> wire::NotLeader {
 impl peer_server::Peer for PeerService {
     async fn propose(&self, request: Request<wire::ProposeRequest>) -> Result<Response<wire::ProposeReply>, Status> {
         let caller = Caller::of(&request)?;
-        match self.0.take_proposal(caller.node, request.into_inner()).await? {
+        match self.0.take_proposal(caller, request.into_inner()).await? {
             Answer::Busy => {
                 let mut status = Status::resource_exhausted("too many proposals are waiting already");
                 status.metadata_mut().insert(RETRY_AFTER_MS, BUSY_RETRY_AFTER_MS.into());
