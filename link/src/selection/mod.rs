@@ -27,7 +27,7 @@ pub use view::{Stream, View, to_resume};
 use crate::contact::Contact;
 
 /// Number of control streams that an end maintains.
-const STREAMS: usize = 2;
+pub(crate) const STREAMS: usize = 2;
 /// How often brokers without a stream are measured.
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// The same among many ends, in rests of a stream: a handshake costs a broker as much as dozens of pings.

@@ -7,6 +7,7 @@ use std::net::IpAddr;
 
 use selvedge_broker_audit::{Initiator, Party};
 use selvedge_domain::command::Subject;
+use selvedge_domain::limits::CODE_LOGIN_MS;
 use selvedge_domain::policy::{Claimed, Context, Principal};
 use selvedge_domain::rows::{
     self, AuthorityStanding, Certificate, Device, EnrolKind, Ephemeral, Gateway, JoinRule, PortalToken, Site, User,
@@ -228,8 +229,11 @@ impl Login {
                 id: if grant.login.is_empty() { None } else { Some(grant.login.parse().ok()?) },
             };
             // The keys of a retired authority survive in old backups, so its signature alone proves nothing.
-            let row = login.id.and_then(|id| state.by_id::<rows::Login>(id));
-            let is_in_state = row.and_then(|row| row.device).is_some_and(|device| device.to_string() == grant.device);
+            let device: Id = grant.device.parse().ok()?;
+            let is_in_state = match login.id {
+                Some(id) => state.by_id::<rows::Login>(id).is_some_and(|row| row.device == Some(device)),
+                None => state.by_id::<Device>(device).is_some_and(|row| login.came_with_enrolment(&row, anchors)),
+            };
             (ours && (is_in_state || grant::has_trusted_signer(bytes, anchors))).then_some((login, grant))
         })
     }
@@ -244,6 +248,16 @@ impl Login {
             expires_ms: row.expires_ms,
             id: row.id,
         }
+    }
+
+    /// At rules version 1, a login has no row: it follows from the device's enrolment, which preceded any rotation.
+    /// A successor's serial is the time of its creation.
+    fn came_with_enrolment(&self, device: &Device, anchors: &Anchors) -> bool {
+        let rotated_ms = anchors.authorities().and_then(|history| Some(history.all.get(1)?.serial));
+        device.user == Some(self.user)
+            && Some(device.enrolled_ms) < rotated_ms
+            && self.login_ms <= device.enrolled_ms
+            && self.expires_ms <= device.enrolled_ms.saturating_add(CODE_LOGIN_MS)
     }
 
     /// Checks that the login is still valid.
