@@ -76,6 +76,7 @@ impl Renewal {
         describe_counter!(CERTIFICATE_RENEWALS_TOTAL, "renewals of this broker's certificate, by outcome");
         let mut changes = self.anchors.changes();
         loop {
+            let lacked_keys = self.lacks_signing_keys();
             let wait = match self.step().await {
                 Ok(()) => CHECK_INTERVAL,
                 Err(error) => {
@@ -87,7 +88,19 @@ impl Renewal {
                 () = stop.cancelled() => return,
                 () = tokio::time::sleep(wait) => {}
                 Ok(()) = changes.changed() => {}
+                () = self.signing_keys_received(), if lacked_keys => {}
             }
+        }
+    }
+
+    fn lacks_signing_keys(&self) -> bool {
+        self.issuer.as_ref().is_some_and(|issuer| !issuer.holds(self.anchors.signing_serial()))
+    }
+
+    /// In an emergency rotation the keys follow the history, and no machine accepts this broker until it has renewed.
+    async fn signing_keys_received(&self) {
+        while self.lacks_signing_keys() {
+            tokio::time::sleep(CHECK_INTERVAL / 4).await;
         }
     }
 

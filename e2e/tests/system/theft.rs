@@ -122,10 +122,18 @@ fn the_old_keys_convince_no_machine_name_no_successor_and_obtain_no_certificate(
     assert_eq!(histories(&deployment), before);
 
     swap_brokers(&mut deployment);
-    for state in [&logged, &forged] {
-        let refusal = said(&resolve(&deployment, state));
-        assert!(refusal.contains("cluster readmit") && !has_new_certificate(state), "{refusal}");
-    }
+    // Each command waits for a broker until it times out, so both run at once.
+    std::thread::scope(|scope| {
+        for state in [&logged, &forged] {
+            let mut command = deployment.command(&["client", "resolve", "--state", text(state), "wiki.internal"]);
+            scope.spawn(move || {
+                wait("the quarantine", || {
+                    said(&command.output().expect("the binary runs")).contains("cluster readmit")
+                });
+            });
+        }
+    });
+    assert!(!has_new_certificate(&logged) && !has_new_certificate(&forged));
 }
 
 fn emergency(deployment: &Deployment, options: &[&str]) -> Output {

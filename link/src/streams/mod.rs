@@ -38,6 +38,8 @@ pub struct Links {
     contacts: Mutex<BTreeMap<u64, watch::Sender<Contact>>>,
     wake: Notify,
     last_error: Mutex<Option<Error>>,
+    /// Why the cluster has quarantined this machine's certificate. Edges only close the connection.
+    quarantine: Mutex<Option<String>>,
     tickets_wanted: usize,
     events: Option<Events>,
     shutdown: CancellationToken,
@@ -59,6 +61,7 @@ impl Links {
             contacts: Mutex::default(),
             wake: Notify::new(),
             last_error: Mutex::new(None),
+            quarantine: Mutex::new(None),
             tickets_wanted,
             events,
             shutdown,
@@ -127,6 +130,7 @@ impl Links {
 
     fn add(&self, link: &Arc<Link>) {
         *self.last_error.lock() = None;
+        *self.quarantine.lock() = None;
         self.attached.lock().push(link.clone());
         self.count();
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use selvedge_proto::lineage::QUARANTINED;
 use tokio::time::timeout;
 use tracing::{debug, warn};
 
@@ -64,6 +65,9 @@ pub(super) async fn follow_authorities(links: Arc<Links>) {
     if links.end.is_outdated()
         && let Err(error) = renew_anywhere(&links).await
     {
+        if let crate::enrol::Error::Refused { status: 403, code, detail } = &error {
+            *links.quarantine.lock() = (code == QUARANTINED).then(|| detail.clone());
+        }
         return warn!(%error, "cannot renew the certificate after a change of the certificate authority (CA); retrying");
     }
     if had_streams {

@@ -70,7 +70,8 @@ impl Links {
 
     /// Why the last attempt to attach failed.
     pub fn last_error(&self) -> Option<String> {
-        self.last_error.lock().as_ref().map(Error::to_string)
+        let quarantine = self.quarantine.lock().clone();
+        quarantine.or_else(|| self.last_error.lock().as_ref().map(Error::to_string))
     }
 
     /// Keeps a rejection until it is resolved: that one broker is down as well explains less.
