@@ -10,6 +10,7 @@ use tracing::{debug, warn};
 use super::Links;
 use crate::end::End;
 use crate::join;
+use crate::selection::STREAMS;
 use crate::stream::Link;
 
 /// How often a machine checks whether its certificate is due.
@@ -101,7 +102,15 @@ async fn reopen(links: &Links) {
         link.is_replaced.store(true, std::sync::atomic::Ordering::Release);
         link.close();
         let back = async {
-            while links.to(node).is_none_or(|new| Arc::ptr_eq(&new, &link)) && changed.changed().await.is_ok() {}
+            let mut authorities = links.end.anchors.changes();
+            let is_back = || links.to(node).is_some_and(|new| !Arc::ptr_eq(&new, &link));
+            // A surplus stream is not reopened, and a nearer broker may take this one's place.
+            while !is_back() && links.usable().len() < STREAMS && !links.end.must_exchange() {
+                tokio::select! {
+                    _ = changed.changed() => {}
+                    _ = authorities.changed() => {}
+                }
+            }
         };
         // Even if this stream does not come back, the others must not go on with what they presented before.
         let _ = timeout(RENEW_WITHIN, back).await;
