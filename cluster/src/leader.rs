@@ -1,5 +1,6 @@
 //! The leader's work: batches commands into entries, stamps them with cluster time, and tracks who may hold a lease.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -196,12 +197,12 @@ pub(crate) async fn batch(core: Arc<Core>, mut queue: mpsc::Receiver<Pending>) {
 
 /// Drops the commands whose sender an emergency rotation has exposed while they waited: a thief could publish a sealing
 /// key in a member's name, or make itself an owner. A genuine broker retries over a new connection.
-fn without_impostors(core: &Core, batch: Vec<Pending>) -> Vec<Pending> {
+fn without_impostors(core: &Core, mut batch: Vec<Pending>) -> Vec<Pending> {
     let state = core.published.state();
-    let is_suspect = |pending: &Pending| pending.sender.as_ref().is_some_and(|sender| sender.may_be_thief(&state));
-    let (dropped, kept): (Vec<Pending>, Vec<Pending>) = batch.into_iter().partition(is_suspect);
-    answer_all(dropped.into_iter().map(|pending| pending.answer).collect(), || Answer::NotLeader(None));
-    kept
+    let keys = OnceCell::new();
+    let is_suspect = |pending: &mut Pending| pending.sender.as_ref().is_some_and(|it| it.may_be_thief(&state, &keys));
+    answer_all(batch.extract_if(.., is_suspect).map(|pending| pending.answer).collect(), || Answer::NotLeader(None));
+    batch
 }
 
 /// Answers the commands of an entry once it is written, or as unknown after a timeout.

@@ -1,5 +1,6 @@
 //! The peer listener: checks what each call claims against the identity that its connection has proven.
 
+use std::cell::OnceCell;
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
@@ -94,7 +95,8 @@ impl Caller {
     }
 
     /// Returns true if the certificate is from a compromised authority, and the state does not vouch for its key.
-    pub(crate) fn may_be_thief(&self, state: &State) -> bool {
+    /// `keys` caches [`State::broker_keys`], which reads every certificate.
+    pub(crate) fn may_be_thief(&self, state: &State, keys: &OnceCell<Vec<(u64, Vec<u8>)>>) -> bool {
         let peer = &*self.identity;
         if state.authority_standing(peer.authority) != AuthorityStanding::Compromised {
             return false;
@@ -103,7 +105,7 @@ impl Caller {
             |row: Certificate| !row.revoked && row.key_sha256 == peer.spki_sha256 && row.subject == peer.id.to_string();
         // The slow scan finds the key of an issuer that certified itself again without a quorum.
         let is_recorded = state.row::<Certificate>(peer.serial.as_bytes()).is_some_and(is_own)
-            || state.broker_keys().contains(&(self.node, peer.spki_sha256.to_vec()));
+            || keys.get_or_init(|| state.broker_keys()).contains(&(self.node, peer.spki_sha256.to_vec()));
         self.is_removed(state) || !is_recorded
     }
 
