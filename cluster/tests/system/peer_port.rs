@@ -11,9 +11,12 @@ use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use selvedge_cluster::restore::Source;
 use selvedge_cluster::{ENTRIES_IN_FLIGHT_MAX, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, MESSAGE_BYTES_MAX};
-use selvedge_domain::command::{COMMAND_BYTES_MAX, PutBroker};
+use selvedge_domain::command::{
+    AddSecretKey, COMMAND_BYTES_MAX, CaStep, ChangeCa, EmergencyRotation, PutBroker, PutSealingKey, RecoverFromTheft,
+};
 use selvedge_domain::decide::VERSION;
-use selvedge_domain::{Actor, Body, Command, Id, RejectedCode};
+use selvedge_domain::rows::{CaAuthority, KeyShare, SecretScope};
+use selvedge_domain::{Actor, Asker, Body, Command, Id, RejectedCode};
 use selvedge_proto::identity::Role;
 use selvedge_proto::peer as wire;
 use selvedge_proto::peer::change_reply::Result as Reply;
@@ -165,6 +168,55 @@ async fn a_call_must_be_for_this_cluster_and_epoch_and_from_the_certificates_nod
     assert!(why.contains("never enrolled"), "{why}");
     assert_eq!(brokers[0].cluster.status().members.len(), 1);
     goes_on(&brokers, "after").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_command_sent_with_the_old_keys_follows_an_emergency_rotation() {
+    let setup = Setup::new();
+    let leader = setup.first().await;
+    let cluster = &leader.cluster;
+    let member = PutBroker { node: 77, name: "member".to_owned(), peer: String::new(), ..leader.description() };
+    cluster.propose(leader.owner(), Body::PutBroker(member), None).await.unwrap();
+    let step = Some(CaStep::Publish(CaAuthority::default()));
+    let publish = Body::ChangeCa(ChangeCa { document: vec![1], step, ..ChangeCa::default() });
+    cluster.propose(Asker::BROKER, publish, None).await.unwrap();
+    let shares = vec![KeyShare { node: leader.node, sealed: vec![1], sealing_key: vec![2; 32] }];
+    let secret_key = |scope: SecretScope| AddSecretKey { scope: scope as i32, number: 1, shares: shares.clone() };
+    let rotation = Some(Box::new(EmergencyRotation {
+        expect_revision: cluster.state().ca_revision(),
+        successor: CaAuthority {
+            serial: 1,
+            own_expires_ms: u64::MAX,
+            shares: shares.clone(),
+            ..CaAuthority::default()
+        },
+        document: vec![2],
+        sealing_key: vec![2; 32],
+        secret_keys: SecretScope::ALL.map(secret_key).into(),
+        owner_sha256: vec![40; 32],
+        ..EmergencyRotation::default()
+    }));
+
+    // Nothing updates the anchors here, so the connection stays open and only the leader's check stands in the way.
+    let impostor = Stranger::new(&leader, &setup.authority, &setup.authority.broker(77), 77);
+    let body = Body::PutSealingKey(PutSealingKey { public_key: vec![6; 32] });
+    let command = Command { actor: Actor::BROKER, proposer: 77, dedupe: None, body };
+    let request = wire::ProposeRequest { command: command.encode(VERSION).unwrap().into(), credential: String::new() };
+    let keep_proposing = || async {
+        let mut is_last = false;
+        while !is_last {
+            is_last = cluster.state().ca().unwrap().compromised_below > 0;
+            PeerClient::new(impostor.channel.clone()).propose(impostor.request(request.clone())).await.unwrap();
+        }
+    };
+    let has_key = || !cluster.state().broker(77).unwrap().sealing_key.is_empty();
+    let rotate = async {
+        until("the impostor's key is published", has_key).await;
+        let recovery = Body::RecoverFromTheft(RecoverFromTheft { stolen: Vec::new(), rotation });
+        cluster.propose(Asker::BROKER, recovery, None).await.unwrap();
+    };
+    tokio::join!(rotate, keep_proposing(), keep_proposing(), keep_proposing());
+    assert!(!has_key());
 }
 
 #[tokio::test(flavor = "multi_thread")]
