@@ -2,15 +2,19 @@
 
 use std::time::Duration;
 
+use selvedge_broker_core::issuer::{RootKey, Successor};
 use selvedge_domain::command::{CaStep, CertificateIssued, PutSealingKey, Subject};
-use selvedge_domain::rows::CaAuthority;
+use selvedge_domain::limits::CODE_LOGIN_MS;
+use selvedge_domain::rows::{Broker, CaAuthority, Device};
 use selvedge_domain::testing::{SEALING_KEY, authority, change_ca};
 use selvedge_domain::{Actor, Body};
-use selvedge_proto::control::{Renew, from_broker, from_end};
-use selvedge_proto::tls;
+use selvedge_proto::control::{LoginGrant, Renew, from_broker, from_end};
+use selvedge_proto::identity::{Authorities, Phase};
+use selvedge_proto::{grant, tls};
 
 use super::fixture::*;
 use crate::Ground as _;
+use crate::caller::standing::Login;
 
 async fn step(broker: &TestBroker, step: CaStep) {
     let body = Body::ChangeCa(change_ca(&broker.ground.state(), step));
@@ -25,6 +29,26 @@ async fn is_renewed(stream: &mut Attached, knows: u64) -> bool {
         _ => None,
     });
     answer.await
+}
+
+/// Takes the issuer, but not the log, through a whole first rotation.
+fn rotate_issuer(broker: &TestBroker, compromised_since_ms: Option<u64>, now_ms: u64) {
+    broker.ground.apply(Actor::BROKER, Body::PutSealingKey(PutSealingKey { public_key: SEALING_KEY.to_vec() }));
+    let (issuer, state) = (&broker.issuer, broker.ground.state());
+    let Some(Body::ChangeCa(publish)) = issuer.upkeep(&state).unwrap() else { panic!("nothing to publish") };
+    let first = Authorities::from_bytes(&publish.document).unwrap();
+    let root = RootKey::generate().unwrap();
+    let successor = Successor::new(&first, None, Some(&root), compromised_since_ms, now_ms).unwrap();
+    let keys = successor.keys.clone();
+    let brokers: Vec<Broker> = state.rows::<Broker>().collect();
+    let (_, mut history) = issuer.start(&first, successor, &brokers, now_ms).unwrap();
+    issuer.adopt(&history, Some(keys)).unwrap();
+    if compromised_since_ms.is_none() {
+        for phase in [Phase::SignNew, Phase::Done] {
+            history = issuer.advance(&history, phase).unwrap();
+            issuer.adopt(&history, None).unwrap();
+        }
+    }
 }
 
 async fn refusal(broker: &TestBroker) -> Option<String> {
@@ -86,4 +110,30 @@ async fn a_rotation_allows_one_renewal_beyond_the_limit() {
     assert!(!is_renewed(&mut client, 0).await, "it acknowledges nothing");
     assert!(is_renewed(&mut client, 5).await);
     assert!(!is_renewed(&mut client, 5).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_retired_authoritys_grant_without_a_row_gives_no_more_than_the_enrolment_did() {
+    for (compromised_since_ms, after_enrolment_ms, survives) in
+        [(None, 1, true), (None, -1, false), (Some(1), 1, false)]
+    {
+        let broker = start_broker().await;
+        let (state, anchors) = (broker.ground.state(), broker.issuer.anchors());
+        let now_ms = state.by_id::<Device>(broker.client.id).unwrap().enrolled_ms;
+        let issued = grant::verify(&broker.client.grants[0], anchors, now_ms).unwrap();
+        let genuine = LoginGrant { login_ms: now_ms, expires_ms: now_ms + CODE_LOGIN_MS, ..issued };
+        let grants = [
+            genuine.clone(),
+            LoginGrant { user: broker.connector.id.to_string(), ..genuine.clone() },
+            LoginGrant { login_ms: now_ms + 1, ..genuine.clone() },
+            LoginGrant { expires_ms: genuine.expires_ms + 1, ..genuine.clone() },
+            LoginGrant { login: "1-9999".into(), ..genuine },
+        ];
+        let grants = grants.map(|it| [grant::sign(&it, |bytes| broker.issuer.sign_grant(bytes)).unwrap()]);
+        let peer = broker.client.identity.peer().unwrap();
+        let accepted = || grants.each_ref().map(|it| Login::of(&state, it, &peer, anchors, now_ms).is_some());
+        assert_eq!(accepted(), [true; 5]);
+        rotate_issuer(&broker, compromised_since_ms, now_ms.saturating_add_signed(after_enrolment_ms));
+        assert_eq!(accepted(), [survives, false, false, false, false]);
+    }
 }
