@@ -12,7 +12,7 @@ use selvedge_api::machines::{ReadmissionAnswer, ReadmissionList, ReadmissionView
 use selvedge_broker_audit::clipped;
 use selvedge_domain::State as Applied;
 use selvedge_domain::command::{Body, Readmit};
-use selvedge_domain::rows::Readmission;
+use selvedge_domain::rows::{AuthorityStanding, Readmission};
 use selvedge_proto::renewal::LATE_MS_MAX;
 
 use super::ends::only;
@@ -58,7 +58,8 @@ pub(super) fn finding(state: &Applied) -> Option<Finding> {
     let machines = views(state).into_iter().filter(|view| !view.subject.starts_with("device/"));
     let names: Vec<String> = machines.map(|view| if view.needs_target { view.subject } else { view.name }).collect();
     let message = format!(
-        "waiting for readmission, with a certificate that expired long ago or is newer than a restored backup: {}",
+        "waiting for readmission, with a certificate that expired long ago, is newer than a restored backup, or is \
+         from a compromised CA: {}",
         some_of(&names, "machines")
     );
     let next = "list the requests with `selvedge cluster readmit`, then run `selvedge cluster readmit ID`";
@@ -72,7 +73,9 @@ fn views(state: &Applied) -> Vec<ReadmissionView> {
 fn view(state: &Applied, Readmission { request, asked_ms, .. }: Readmission) -> Option<ReadmissionView> {
     let subject = request.certificate.of?;
     let enrolled = state.enrolled(subject);
+    let is_compromised = state.authority_standing(request.certificate.authority) == AuthorityStanding::Compromised;
     let reason = match &enrolled {
+        _ if is_compromised => "signed by a compromised CA: may be the thief's",
         None => "enrolled after the backup",
         Some(_) if request.certificate.not_after_ms.saturating_add(LATE_MS_MAX) < asked_ms => "certificate expired",
         Some(_) => "renewed after the backup, without proof",

@@ -240,7 +240,10 @@ fn stolen_brokers(state: &State, theft: &Theft, own: u64) -> Result<Vec<Broker>,
     let names = theft.stolen.as_deref().unwrap_or_default();
     let is_named = |broker: &Broker, name: &str| broker.name == name || name.parse::<u64>() == Ok(broker.node);
     if let Some(name) = names.iter().find(|name| !others.iter().any(|broker| is_named(broker, name))) {
-        return Err(Problem::not_found(format!("`--stolen {name}`: no other broker has this name or node ID")));
+        return Err(Problem::not_found(format!(
+            "`--stolen {name}`: no other broker has this name or node ID; run the command on a broker that you keep, \
+             and omit `--stolen` if it is the only one"
+        )));
     }
     Ok(others.into_iter().filter(|broker| names.iter().any(|name| is_named(broker, name))).collect())
 }

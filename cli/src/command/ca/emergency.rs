@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::Context as _;
+use selvedge_broker::issuer::RootKey;
 use selvedge_broker::node::local::{self, Report, Theft};
 use serde_json::json;
 
@@ -15,13 +16,14 @@ use crate::output::{self, cells};
 
 const NEXT_STEPS: &str = "\
 All tokens, invitations, sign-ins and administrators' roles were revoked. Next:
-  1. Replace the recovery key: `selvedge backup init --rotate`.
+  1. Replace the recovery key: `selvedge backup init --rotate --recovery-key-out NEW-FILE`.
   2. Undo every change above that you do not recognise.
   3. Invite an owner with `sudo selvedge cluster recover-owner`, and assign roles again.
   4. Revoke any connector that ran on the stolen server. Answer quarantined machines with `selvedge cluster readmit`.
   5. Replace the secrets above and those in the broker's files. Revoke its public web certificate, and the refresh
      tokens at your identity provider.
-  6. Hand out the new fingerprint, and remove the old CA from browsers.
+  6. Hand out the new fingerprint, and remove the old CA from browsers. If your own CA signed the old intermediates,
+     revoke them there, and sign the new ones: `selvedge ca csr`.
 For details, run `selvedge help SE0160`.";
 
 #[derive(Debug, clap::Args)]
@@ -67,7 +69,11 @@ pub async fn run(args: super::rotate::Args, global: &Global) -> anyhow::Result<E
     }
     // Also finds mistakes before a new root key is written or a broker is removed.
     let report = local::preview_emergency(&config.data_dir, theft.clone()).await?;
+    let history = args.target.open_local(global)?.history().await?;
     if dry_run {
+        if let Some(path) = &args.root.root_key {
+            RootKey::read(path)?.root_in(&history)?;
+        }
         if args.json {
             output::json(&json!({ "report": report }))?;
         } else {
@@ -76,7 +82,6 @@ pub async fn run(args: super::rotate::Args, global: &Global) -> anyhow::Result<E
         }
         return Ok(ExitCode::SUCCESS);
     }
-    let history = args.target.open_local(global)?.history().await?;
     let successor = serde_json::from_value(args.root.successor(&history, Some(since_ms))?.successor)?;
     let rotated = local::rotate_in_emergency(&config.data_dir, theft, successor).await?;
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, ensure};
 use selvedge_api::ca::NewAuthority;
 use selvedge_broker::issuer::{RootKey, Successor};
-use selvedge_proto::identity::Authorities;
+use selvedge_proto::identity::{Authorities, spki_sha256};
 use selvedge_proto::{private_file, tls};
 
 use crate::command::warn;
@@ -50,6 +50,13 @@ impl RootArgs {
         let successor = Successor::new(history, root.as_ref(), new_root.as_ref(), compromised_since_ms, now_ms)?;
         if let (Some(path), Some(key)) = (&self.new_root, &new_root) {
             let name = path.display();
+            // A planned rotation may be tried again with the root of one that was rolled back.
+            for earlier in history.all.iter().filter(|it| !it.is_abandoned || compromised_since_ms.is_some()) {
+                ensure!(
+                    spki_sha256(&earlier.root)? != spki_sha256(&successor.authority.root)?,
+                    "`{name}` has an earlier root key of this cluster: give `--new-root` a file that does not exist yet"
+                );
+            }
             if is_reused {
                 warn(format_args!("using the existing key in `{name}` as the new root key"));
             } else {
