@@ -12,6 +12,7 @@ use super::status;
 use super::target::Target;
 use crate::args::Global;
 use crate::command::warn;
+use crate::output;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -35,6 +36,9 @@ pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
         latest = ca.ask(CaRequest::Renew(RenewedAuthority { authority: serde_json::to_value(authority)? })).await?;
     }
     status::print(&latest, args.json)?;
+    if !args.json {
+        output::line("\nRenewed the intermediates under the cluster's own root.")?;
+    }
     if is_imported {
         warn("the certificates from your own CA were not renewed: use `selvedge ca csr` and `selvedge ca import`");
     }

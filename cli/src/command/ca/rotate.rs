@@ -73,6 +73,13 @@ pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
     let end = EndRotation { fingerprint, force: args.force };
     let is_done = args.no_wait || args.root.without_root_key || follow(&args, &ca, &end, &mut latest).await?;
     status::print(&latest, args.json)?;
+    if latest.is_in(CaPhase::Idle) && !args.json {
+        output::line(if latest.fingerprint == end.fingerprint {
+            "\nFinished the rotation. If you started it with `--new-root`, use that root key from now on."
+        } else {
+            "\nRolled back the rotation. The root key from before it still applies."
+        })?;
+    }
     Ok(if is_done { ExitCode::SUCCESS } else { ExitCode::from(crate::NO) })
 }
 
@@ -86,6 +93,10 @@ async fn follow(args: &Args, ca: &Ca, end: &EndRotation, latest: &mut Verbatim<C
         if has_arrived(args, end, latest)? {
             return Ok(true);
         }
+        if latest.awaits_import {
+            warn("the rotation is waiting for your own CA to sign the new keys");
+            return Ok(false);
+        }
         let progress = latest.progress();
         if progress != reported {
             warn(output::clean(&progress));
@@ -98,7 +109,7 @@ async fn follow(args: &Args, ca: &Ca, end: &EndRotation, latest: &mut Verbatim<C
             (true, _, true) => CaRequest::RollBack(end.clone()),
             _ => {
                 let is_outdated = !latest.blocking.is_empty() && latest.blocking.iter().all(|it| it.needs_upgrade);
-                let needs_operator = latest.awaits_import || (is_outdated && progressed.elapsed() >= UPGRADE_WAIT);
+                let needs_operator = is_outdated && progressed.elapsed() >= UPGRADE_WAIT;
                 if needs_operator || started.elapsed() >= args.timeout {
                     warn("stopped waiting; the rotation is still in progress");
                     return Ok(false);

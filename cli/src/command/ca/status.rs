@@ -46,9 +46,12 @@ fn print_authority(authority: &AuthorityView) -> anyhow::Result<()> {
     let field = |label: &str, value: &str| output::line(format_args!("  {label:<13}{}", clean(value)));
     output::line(format_args!("\n{} CA", clean(&authority.state)))?;
     field("fingerprint", &authority.fingerprint)?;
-    field(if authority.expired { "expired" } else { "expires" }, &output::moment(authority.expires_ms))?;
-    field("signed by", authority.signed_by.as_deref().unwrap_or("the cluster's own root"))?;
-    field("machines", &authority.dependents_total.to_string())?;
+    // The log keeps no imported certificates of a dropped CA, so its signer and expiry are unknown.
+    if matches!(authority.state.as_str(), "signing" | "next" | "previous") {
+        field(if authority.expired { "expired" } else { "expires" }, &output::moment(authority.expires_ms))?;
+        field("signed by", authority.signed_by.as_deref().unwrap_or("the cluster's own root"))?;
+    }
+    field("machines", &format!("{} (including brokers)", authority.dependents_total))?;
     if authority.state == "signing" {
         return Ok(());
     }
