@@ -297,7 +297,8 @@ fn rotate_ca(released: &mut Deployment, older: Option<&Path>) {
     rotate(released, &["--root-key", "root.key", "--no-wait"]);
     if older.is_some() {
         let refused = released.run(&["ca", "rotate", "--finish", "--timeout", "3s"]);
-        assert!(!refused.status.success() && said(&refused).contains("c1"), "{}", said(&refused));
+        let is_named = said(&refused).lines().any(|line| line.contains(" c1 ") && line.contains("needs an upgrade"));
+        assert!(!refused.status.success() && is_named, "{}", said(&refused));
         wait("the released connector to keep working", || visits(released, "ann") == "hello\n");
         released.kill("c1");
         released.spawn("c1", &["connector", "run", "--config", "c1.toml"]);
