@@ -544,6 +544,12 @@ async fn login(args: Login, context: Option<&str>) -> anyhow::Result<ExitCode> {
     } else {
         state_dir(args.seat.state, profile)
     }?;
+    // A host name is sent to DNS and shown in errors. In a code, 43 characters of fingerprint follow the version.
+    let code = args.server.as_deref().and_then(|text| text.trim().strip_prefix("sv1."));
+    anyhow::ensure!(
+        code.is_none_or(|rest| rest.find('.') != Some(43)),
+        "this is a one-time code, not a URL: use it with `selvedge client enrol --web ADDRESS --code CODE`"
+    );
     let server = args.server.map(|text| Server::parse(&text, args.pin)).transpose()?;
     let name = args.name.map_or_else(host_name, Ok)?;
     let by_code = args.code || !(args.browser || prompt::has_browser());
