@@ -92,7 +92,7 @@ mod tests {
         let delegation = DELEGATION.replace("networks", "hosts: [a.pay.test], networks");
         let yaml = format!(
             "{{kind: Group, name: leads}}\n---\n{{kind: Zone, name: pay.test}}\n---\n{delegation}\n---\n\
-             {{kind: Segment, name: a, groups: [pay], hosts: [a.pay.test], tcp: [443], connector_groups: [g]}}"
+             {{kind: Segment, name: a, groups: [pay], hosts: [a.pay.test], tcp: ['443'], connector_groups: [g]}}"
         );
         replica.done(replica.owner(), apply(objects(&yaml)));
         for (target, is_reported) in [("segments: [a]", true), ("segment_groups: [pay]", false)] {

@@ -126,7 +126,7 @@ mod tests {
             "{kind: SegmentGroup, name: pay}\n---\n{kind: Group, name: team}\n---\n\
              {kind: Delegation, name: pay, segment_group: pay, groups: [team], networks: [10.1.0.0/24], \
              connector_groups: [g]}\n---\n\
-             {kind: Segment, name: ledger, groups: [pay], networks: [10.1.0.1/32], tcp: [443], connector_groups: [g]}",
+             {kind: Segment, name: ledger, groups: [pay], networks: [10.1.0.1/32], tcp: ['443'], connector_groups: [g]}",
         ));
         let objects = Vec::from_iter(puts.into_iter().filter_map(|put| put.object));
         server.call("POST", "/api/v1/apply", OWNER, json!({ "objects": objects })).await.expect(200);
