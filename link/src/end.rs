@@ -454,8 +454,7 @@ impl End {
     pub(crate) async fn renew_at_web(self: &Arc<Self>) -> Result<(), enrol::Error> {
         let (old, revision) = (self.identity.load_full(), self.stored_revision());
         // A sign-in is bound to the key, and only an edge binds it to another one.
-        let keeps_key = self.is_outdated() && !self.grants.load().is_empty();
-        let key = if keeps_key { old.key_pem() } else { tls::new_key_and_csr()?.0 };
+        let key = if self.grants.load().is_empty() { tls::new_key_and_csr()?.0 } else { old.key_pem() };
         let mut why = enrol::Error::NoCluster;
         for web in self.webs() {
             match enrol::renew(&web, &self.anchors, &old, &key, Revision::known(revision), &self.clock).await {
