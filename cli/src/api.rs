@@ -1,18 +1,21 @@
 //! Client for the admin API. Reads go to the first endpoint that responds and is not behind this user's latest change.
 //! A change is sent to one endpoint after another, with the same `Idempotency-Key`, until its outcome is known.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use reqwest::{Method, Response, StatusCode, Url};
+use reqwest::{Method, RequestBuilder, Response, StatusCode, Url};
 use selvedge_api::cluster::ClusterView;
 use selvedge_api::problem::{Problem, StreamEnd};
 use selvedge_proto::http_client::{self, cause};
 use selvedge_proto::identity::Pin;
+use selvedge_proto::outbound::Bridge;
 use selvedge_proto::tls;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize as _, Serialize};
 use serde_json::Value;
+use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use crate::context::{Context, Token};
@@ -34,6 +37,9 @@ const POSITION_HEADER: &str = "selvedge-position";
 const KEEPALIVE: Duration = Duration::from_secs(30);
 /// Limit on the size of a response, and on the length of one line of a stream.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
+
+/// By `host:port`, the endpoints where TLS is terminated or inspected. Streams outlive their [`Client`], so these do too.
+static BRIDGES: Mutex<BTreeMap<String, Bridge>> = Mutex::const_new(BTreeMap::new());
 
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]
@@ -127,6 +133,7 @@ pub struct Client {
     http: reqwest::Client,
     direct: reqwest::Client,
     endpoints: Vec<Url>,
+    pin: Pin,
     token: Token,
     /// `None` leaves the choice to the broker.
     read: Option<Read>,
@@ -152,6 +159,7 @@ impl Client {
             http: http(context.pin)?.build().map_err(Error::Http)?,
             direct: http(context.pin)?.no_proxy().build().map_err(Error::Http)?,
             endpoints: context.endpoints.iter().map(endpoint).collect::<Result<_, _>>()?,
+            pin: context.pin,
             token: context.token.clone(),
             read,
             seen: Seen::of(context.pin),
@@ -231,7 +239,7 @@ impl Client {
                 if let Some(limit) = limit {
                     request = request.timeout(limit);
                 }
-                match throttle.send(request).await {
+                match self.send(&mut throttle, request).await {
                     Ok(response) if response.status().is_success() => return Ok((shown(endpoint), response)),
                     Ok(response) => match refusal(response).await {
                         // Another broker may be able to handle the request.
@@ -320,7 +328,7 @@ impl Client {
                 let mut url = endpoint.clone();
                 url.set_path(path);
                 let request = self.request(Method::POST, url).timeout(QUESTION_TIMEOUT).json(body);
-                match throttle.send(request).await {
+                match self.send(&mut throttle, request).await {
                     Ok(response) if response.status().is_success() => {
                         let wrong = |why| Error::Answer(shown(endpoint), why);
                         let bytes = whole(response).await.map_err(wrong)?;
@@ -358,7 +366,7 @@ impl Client {
             let prefer = format!("enforced, wait={}", ENFORCED_WAIT.as_secs());
             request = request.header("prefer", prefer).timeout(CHANGE_TIMEOUT + ENFORCED_WAIT);
         }
-        let response = match throttle.send(request).await {
+        let response = match self.send(throttle, request).await {
             Ok(response) => response,
             Err(error) if error.is_connect() => return Attempt::NotReached(cause(&error)),
             Err(error) => return Attempt::Unknown(cause(&error)),
@@ -385,7 +393,31 @@ impl Client {
         }
     }
 
-    fn request(&self, method: Method, url: Url) -> reqwest::RequestBuilder {
+    /// Sends an attempt; inside a WebSocket if something other than the broker answers the TLS handshake.
+    async fn send(&self, throttle: &mut Throttle, request: RequestBuilder) -> reqwest::Result<Response> {
+        let (http, request) = request.build_split();
+        let mut request = request?;
+        let url = request.url();
+        let web = format!("{}:{}", url.host_str().expect("an endpoint has a host"), url.port().unwrap_or(443));
+        let known = BRIDGES.lock().await.get(&web).map(Bridge::address);
+        let bridge = match known {
+            Some(address) => address,
+            None => {
+                let copy = request.try_clone().expect("bodies are not streamed");
+                let error = match throttle.send(RequestBuilder::from_parts(http, copy)).await {
+                    Err(error) if http_client::is_tls_failure(&error) => error,
+                    outcome => return outcome,
+                };
+                let Ok(bridge) = Box::pin(Bridge::open(web.clone(), self.pin)).await else { return Err(error) };
+                BRIDGES.lock().await.entry(web).or_insert(bridge).address()
+            }
+        };
+        let url = request.url_mut();
+        url.set_ip_host(bridge.ip()).and(url.set_port(Some(bridge.port()))).expect("an endpoint has a host");
+        throttle.send(RequestBuilder::from_parts(self.direct.clone(), request)).await
+    }
+
+    fn request(&self, method: Method, url: Url) -> RequestBuilder {
         // An outbound proxy cannot reach this machine's loopback addresses.
         let local = url.host_str().is_some_and(|host| {
             let address = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
@@ -505,6 +537,7 @@ mod tests {
             direct: http.clone(),
             http,
             endpoints: statuses.iter().copied().map(respond_once).collect(),
+            pin: [0; 32].into(),
             token: Token::new("svt_test"),
             read: None,
             seen: Seen::of([0; 32].into()),

@@ -28,6 +28,8 @@ pub type Handover = mpsc::Sender<(StdStream, SocketAddr)>;
 pub struct Incoming {
     address: SocketAddr,
     socket: Socket,
+    /// A second socket, which load balancers do not use.
+    direct: Socket,
     handover: Handover,
     handed: mpsc::Receiver<(StdStream, SocketAddr)>,
     balancers: Vec<IpNet>,
@@ -39,6 +41,16 @@ enum Socket {
     Bound(StdListener),
     Own(TcpListener),
     Shared,
+}
+
+impl Socket {
+    async fn accept(&mut self) -> io::Result<(TcpStream, SocketAddr)> {
+        if let Self::Bound(listener) = self {
+            *self = Self::Own(TcpListener::from_std(listener.try_clone()?)?);
+        }
+        let Self::Own(listener) = self else { return std::future::pending().await };
+        listener.accept().await
+    }
 }
 
 impl Incoming {
@@ -64,18 +76,18 @@ impl Incoming {
         Self { balancers: balancers.to_vec(), ..self }
     }
 
+    /// Also accepts from a socket on which no PROXY header is expected or read.
+    pub fn with_direct(self, listener: StdListener) -> io::Result<Self> {
+        listener.set_nonblocking(true)?;
+        Ok(Self { direct: Socket::Bound(listener), ..self })
+    }
+
     /// Waits for the next connection. **Cancel safety:** safe.
     pub async fn accept(&mut self) -> io::Result<(TcpStream, SocketAddr)> {
-        if let Socket::Bound(listener) = &self.socket {
-            self.socket = Socket::Own(TcpListener::from_std(listener.try_clone()?)?);
-        }
         loop {
-            let own = async {
-                let Socket::Own(listener) = &self.socket else { return std::future::pending().await };
-                listener.accept().await
-            };
             let (stream, from) = tokio::select! {
-                accepted = own => accepted?,
+                accepted = self.socket.accept() => accepted?,
+                accepted = self.direct.accept() => return accepted,
                 Some((stream, from)) = self.handed.recv() => return Ok((TcpStream::from_std(stream)?, from)),
             };
             congestion::request_bbr(&stream);
@@ -107,7 +119,15 @@ impl Incoming {
 
     fn new(address: SocketAddr, socket: Socket) -> Self {
         let (handover, handed) = mpsc::channel(WAITING_MAX);
-        Self { address, socket, handover, handed, balancers: Vec::new(), headers: Semaphore::new(WAITING_MAX).into() }
+        Self {
+            address,
+            socket,
+            direct: Socket::Shared,
+            handover,
+            handed,
+            balancers: Vec::new(),
+            headers: Semaphore::new(WAITING_MAX).into(),
+        }
     }
 }
 
@@ -140,6 +160,16 @@ mod tests {
     use tokio::io::AsyncWriteExt as _;
 
     use super::*;
+
+    #[tokio::test]
+    async fn the_direct_socket_expects_no_header_from_a_load_balancers_address() {
+        let [main, direct] = [(); 2].map(|()| StdListener::bind("127.0.0.1:0").unwrap());
+        let caller = TcpStream::connect(direct.local_addr().unwrap()).await.unwrap();
+        let incoming = Incoming::own(main).unwrap().behind(&["127.0.0.1/32".parse().unwrap()]);
+        let mut incoming = incoming.with_direct(direct).unwrap();
+        let accepted = tokio::time::timeout(Duration::from_secs(30), incoming.accept()).await;
+        assert_eq!(accepted.unwrap().unwrap().1, caller.local_addr().unwrap());
+    }
 
     #[tokio::test]
     async fn only_a_load_balancer_can_name_the_source_and_it_has_to() {

@@ -48,6 +48,8 @@ pub struct Config {
     pub log: String,
     /// One address for those of `edge`, `web` and `peer` that have none of their own.
     pub listen: Option<SocketAddr>,
+    /// Like `listen`, for programs on this server: nothing that arrives here counts as coming from a proxy.
+    pub listen_local: Option<SocketAddr>,
     /// Load balancers whose connections to `listen`, `edge` and `web` begin with a PROXY header.
     pub proxy_protocol_from: Vec<IpNet>,
     /// Control streams and hops of clients and connectors.
@@ -122,6 +124,8 @@ pub struct WebListener {
     pub packages: PathBuf,
     /// Accept connections inside WebSockets, from networks that inspect TLS.
     pub websocket: bool,
+    /// Web servers that terminate TLS, and name each caller in `X-Forwarded-For`.
+    pub forwarded_for_from: Vec<IpNet>,
 }
 
 /// Logins through identity providers.
@@ -242,6 +246,7 @@ impl Config {
         let preset = from.or("preset", Preset::default());
         let log = from.or("log", LOG_DEFAULT.to_owned());
         let listen: Option<SocketAddr> = from.optional("listen");
+        let listen_local = from.optional("listen_local");
         let proxy_protocol_from = networks(from, "proxy_protocol_from");
         let shared = listen.map(|bind| {
             let advertise =
@@ -255,6 +260,7 @@ impl Config {
         let admin_from = networks(from, "web.admin_from");
         let packages = from.or("web.packages", PathBuf::from(PACKAGES_DEFAULT));
         let websocket = from.or("web.websocket", true);
+        let forwarded_for_from = networks(from, "web.forwarded_for_from");
         let acme = selvedge_acme::Settings {
             agree_to_terms: from.or("acme.agree_to_terms", false),
             directory: from.or("acme.directory", selvedge_acme::lets_encrypt()),
@@ -293,7 +299,17 @@ impl Config {
         let country_db = from.optional("country_db");
         let backup = backup::read(from);
         let Listener { bind, advertise } = web?;
-        let web = WebListener { bind, advertise, certificate, key, tls12, admin_from, packages, websocket };
+        let web = WebListener {
+            bind,
+            advertise,
+            certificate,
+            key,
+            tls12,
+            admin_from,
+            packages,
+            websocket,
+            forwarded_for_from,
+        };
         Some(Self {
             data_dir: data_dir?,
             name: name?,
@@ -302,6 +318,7 @@ impl Config {
             preset,
             log,
             listen,
+            listen_local,
             proxy_protocol_from,
             edge: edge?,
             web,
@@ -369,6 +386,9 @@ impl Config {
         if self.listen.is_some_and(|listen| listen.port() == 0) {
             refuse("listen", "must include the port that other machines connect to".to_owned());
         }
+        if self.listen_local.is_some_and(|local| self.listen.is_none_or(|it| [0, it.port()].contains(&local.port()))) {
+            refuse("listen_local", "requires `listen`, and a port of its own".to_owned());
+        }
         let listeners = [
             ("edge.bind", "edge.advertise", &self.edge.advertise, self.edge.bind),
             ("web.bind", "web.advertise", &self.web.advertise, self.web.bind),
@@ -404,7 +424,7 @@ impl Config {
         let binds =
             self.listen.map(|bind| ("listen", bind)).into_iter().chain(own).chain([("ops.bind", self.ops.bind)]);
         let mut taken: Vec<(&'static str, SocketAddr)> = Vec::new();
-        for (field, bind) in binds {
+        for (field, bind) in binds.chain(self.listen_local.map(|bind| ("listen_local", bind))) {
             if let Some((other, _)) = taken.iter().find(|(_, other)| meet(*other, bind)) {
                 refuse(field, format!("`{bind}` is already used by `{other}`"));
             }
@@ -455,6 +475,16 @@ impl Config {
             |url: String| Some(reqwest::Url::parse(&url).ok()?.host_str()?.trim_matches(['[', ']']).to_owned());
         let urls = [self.login_url(), format!("https://{}", self.web.advertised())];
         urls.into_iter().filter_map(host_of).chain([self.host.clone()]).collect()
+    }
+
+    /// Returns true if browsers get the certificate of a web server in front of this broker.
+    pub fn is_tls_terminated(&self) -> bool {
+        !self.web.forwarded_for_from.is_empty()
+    }
+
+    /// Where programs on this server bypass the web server; `None` if they use the advertised address.
+    pub fn local_address(&self) -> Option<SocketAddr> {
+        self.listen_local.filter(|address| !address.ip().is_unspecified())
     }
 
     /// The operator's certificate files for the web listener.

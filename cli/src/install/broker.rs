@@ -52,26 +52,34 @@ pub(super) async fn prepare(
     if let Some(url) = site.public_url {
         usual["login"] = json!({ "public_url": url });
     }
-    if let Some(directory) = site.acme_directory.filter(|_| !certificate.is_given()) {
+    if let Some(directory) = site.acme_directory.filter(|_| !certificate.is_given() && !place.behind.terminates()) {
         usual["acme"] = json!({ "agree_to_terms": true, "directory": directory });
     }
-    if let Some(host) = host.filter(|_| place.port.is_some() || !path.exists()) {
+    if let Some(host) = host.filter(|_| (place.port.is_some() && !place.behind.is_given()) || !path.exists()) {
         ensure!(host.parse::<IpAddr>().is_err(), "a broker needs a DNS name, not an address");
         let port = place.port.unwrap_or(PORT_DEFAULT);
         let has_v4 = checks::addresses(host, port).await?.iter().any(SocketAddr::is_ipv4);
         let any = if has_v4 { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
         given["listen"] = json!(SocketAddr::new(any, port));
+        place.behind.configure(&mut given, host, port, false)?;
         usual["name"] = host.split('.').next().into();
     }
     let is_new = !path.exists();
     files.configure(&path, &given, &usual)?;
     // Without this shell's variables, like the service.
     let config = Config::read(&Sources::file(&path))?.config;
+    place.behind.check(&config, place.port)?;
     if is_new {
         certificate.check_name(reqwest::Url::parse(&config.login_url())?.host_str().unwrap_or(&config.host))?;
     }
     if node::pin(&config)?.is_none() {
-        if let Some(listen) = config.listen {
+        if let Some((listen, local)) = config.listen.zip(config.listen_local) {
+            // The name leads to the web server, which may not know of the broker yet.
+            for address in [listen, local] {
+                checks::free(address).await.context("the port of `--listen`, and the next one")?;
+            }
+            checks::free(config.peer.bind).await.context("the port for other brokers (`peer.bind`)")?;
+        } else if let Some(listen) = config.listen {
             checks::name_leads_here(&config.host, listen).await?;
         }
         checks::free(config.ops.bind).await.context("the port for health checks and metrics (`ops.bind`)")?;

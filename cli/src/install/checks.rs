@@ -26,9 +26,11 @@ pub(super) async fn free(address: SocketAddr) -> anyhow::Result<TcpListener> {
     let port = address.port();
     match TcpListener::bind(address).await {
         Err(error) if error.kind() == ErrorKind::AddrInUse => {
-            bail!(
-                "port {port} is taken: stop the program that `ss -ltnp sport = :{port}` shows, or choose another port"
-            )
+            let cure = match port {
+                443 => "share the port with it: `--behind nginx`, `--behind caddy` or `--behind traefik`",
+                _ => "choose another port",
+            };
+            bail!("port {port} is taken: stop the program that `ss -ltnp sport = :{port}` shows, or {cure}")
         }
         bound => bound.with_context(|| format!("cannot listen on {address}")),
     }

@@ -93,6 +93,7 @@ pub(super) async fn restore(
     output::result("pin", pin);
     output::result("cluster_id", &restored.cluster_id);
     output::result("invitation", &invitation);
+    place.behind.print(&config, &[])?;
     let sign_in = invitation.unwrap_or_else(|| format!("sudo selvedge user reset {owner} --owner"));
     say_what_is_next(&config, &restored.cluster_id, &sign_in, recovery_key)?;
     Ok(ExitCode::SUCCESS)

@@ -8,12 +8,16 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use anyhow::{Context as _, ensure};
 use reqwest::Method;
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
+use selvedge_api::config::ObjectList;
 use selvedge_api::enrolment::{KeyKind, KeyMade, NewKey, Site};
 use selvedge_broker::config::Valid;
 use selvedge_broker::node::{self, InitOptions};
 use selvedge_broker::web::backup::RecoveryKey;
 use selvedge_client::command::host_name;
+use selvedge_domain::rows::PortalGroup;
+use selvedge_domain::spec::Object;
 use selvedge_link::state::State;
+use selvedge_proto::http_client;
 use selvedge_proto::identity::Pin;
 use serde_json::json;
 
@@ -21,6 +25,7 @@ use super::files::Files;
 use super::join::{self, Certificate, Place};
 use super::restore::remove_lost_connector;
 use super::service::{READY_TIMEOUT, Service, has_systemd, program};
+use super::token::is_local;
 use super::welcome::{invite_owner, say_about_certificate, say_what_is_next};
 use super::{JoinToken, broker, checks};
 use crate::api::{self, Client, Wait};
@@ -37,6 +42,7 @@ const EXAMPLES: &str = "\
 Examples:
   sudo selvedge setup access.example.com
   sudo selvedge setup access.example.com --region frankfurt --connector 10.20.0.0/16
+  sudo selvedge setup access.example.com --behind nginx
   sudo selvedge setup --restore last.backup --recovery-key recovery.key";
 
 #[derive(Debug, clap::Args)]
@@ -44,39 +50,45 @@ Examples:
 pub struct Setup {
     /// Public DNS name of the cluster; it must resolve to this machine
     #[arg(value_name = "NAME", required_unless_present = "restore")]
-    public_name: Option<String>,
+    pub(super) public_name: Option<String>,
     /// Restore the cluster from this backup, with its name and configuration
     #[arg(long, value_name = "FILE", requires = "recovery_key")]
     #[arg(conflicts_with_all = ["public_name", "host", "no_acme", "connector", "trust_domain", "port"])]
-    restore: Option<PathBuf>,
+    pub(super) restore: Option<PathBuf>,
     /// With `--restore`: the cluster's recovery key
     #[arg(long, value_name = "FILE", conflicts_with = "public_name")]
-    recovery_key: Option<PathBuf>,
+    pub(super) recovery_key: Option<PathBuf>,
     /// With `--restore`: records of later revocations, as for `selvedge cluster restore`
     #[arg(long, value_name = "PATH", num_args = 1.., conflicts_with = "public_name")]
-    revocations: Vec<PathBuf>,
+    pub(super) revocations: Vec<PathBuf>,
     /// DNS name of this broker alone, if NAME will resolve to several brokers later (default: NAME)
     #[arg(long, value_name = "NAME")]
-    host: Option<String>,
+    pub(super) host: Option<String>,
     /// User name of the owner's account
     #[arg(long, value_name = "USER", default_value = "owner")]
-    owner: String,
+    pub(super) owner: String,
     /// ACME directory of the CA that issues the web certificate, whose terms of service you accept (default: Let's Encrypt)
     #[arg(long, value_name = "URL", env = "SELVEDGE_ACME_DIRECTORY")]
-    acme: Option<String>,
+    pub(super) acme: Option<String>,
     /// Do not order a certificate; without `--certificate`, browsers will warn
     #[arg(long)]
-    no_acme: bool,
+    pub(super) no_acme: bool,
     /// Also run a connector here, which may reach this network; may be repeated
     #[arg(long, value_name = "NETWORK")]
-    connector: Vec<String>,
+    pub(super) connector: Vec<String>,
+    /// Do not install the built-in portal, which serves web applications to browsers
+    #[arg(long)]
+    pub(super) no_portal: bool,
+    /// In a container: create the cluster in the volume if it is empty, then run the broker; needs no root
+    #[arg(long)]
+    pub foreground: bool,
     /// SPIFFE trust domain, part of every identity; cannot be changed later (default: NAME)
     #[arg(long, value_name = "DOMAIN")]
-    trust_domain: Option<String>,
+    pub(super) trust_domain: Option<String>,
     #[command(flatten)]
-    place: Place,
+    pub(super) place: Place,
     #[command(flatten)]
-    certificate: Certificate,
+    pub(super) certificate: Certificate,
 }
 
 pub async fn setup(args: Setup) -> anyhow::Result<ExitCode> {
@@ -85,7 +97,12 @@ pub async fn setup(args: Setup) -> anyhow::Result<ExitCode> {
         "`--owner` must be a user name, without `/`"
     );
     if let Some((file, key)) = args.restore.as_ref().zip(args.recovery_key.as_ref()) {
-        return super::restore::restore(file, key, args.revocations, &args.owner, &args.place, &args.certificate).await;
+        let code =
+            super::restore::restore(file, key, args.revocations, &args.owner, &args.place, &args.certificate).await?;
+        if !args.no_portal {
+            super::portal::install();
+        }
+        return Ok(code);
     }
     let name = plain_name(args.public_name.as_ref().context("give the cluster's name, or `--restore`")?)?;
     let host = plain_name(args.host.as_ref().unwrap_or(&name))?;
@@ -102,18 +119,23 @@ pub async fn setup(args: Setup) -> anyhow::Result<ExitCode> {
         .filter(|_| args.host.is_some() || args.place.port.is_some() || !Service::of(Kind::Broker).config().exists());
     let config = broker::prepare(&mut files, own_name, &args.place, &args.certificate, site).await?;
     let ordered_at = config.acme.as_ref().map(|acme| &acme.directory);
-    let wanted_at = args.acme.as_ref().filter(|_| !args.no_acme && !args.certificate.is_given());
+    let wanted_at =
+        args.acme.as_ref().filter(|_| !args.no_acme && !args.certificate.is_given() && !config.is_tls_terminated());
     for (setting, agrees) in [
         ("login.public_url", config.web_hosts().contains(&name)),
         ("acme", (wanted_at.is_none() && !args.no_acme) || wanted_at == ordered_at),
     ] {
         ensure!(agrees, "/etc/selvedge/broker.toml exists, with another `{setting}`: edit the file, or remove it");
     }
-    if let Some(listen) = config.listen.filter(|_| name != host && matches!(node::pin(&config), Ok(None))) {
+    let is_behind = config.listen_local.is_some();
+    if let Some(listen) = config.listen.filter(|_| !is_behind && name != host && matches!(node::pin(&config), Ok(None)))
+    {
         checks::name_leads_here(&name, listen).await?;
     }
     if !args.connector.is_empty() {
-        join::configure(&mut files, Kind::Connector, json!({ "allow": args.connector }))?;
+        let local = config.local_address().filter(|_| !Service::of(Kind::Connector).config().exists());
+        let via = local.map(|local| json!({ (config.edge.advertised()): local }));
+        join::configure(&mut files, Kind::Connector, json!({ "allow": args.connector, "via": via }))?;
     }
     if node::pin(&config)?.is_none() {
         for key in [ROOT_KEY, RECOVERY_KEY] {
@@ -159,14 +181,38 @@ pub async fn setup(args: Setup) -> anyhow::Result<ExitCode> {
     if !args.connector.is_empty() {
         join::start(Kind::Connector).await?;
     }
+    if !args.no_portal {
+        drop(files);
+        super::portal::install();
+    }
     output::result("pin", pin);
     output::result("invitation", &invitation);
-    say_about_certificate(&config, pin).await?;
+    let mut names = Vec::new();
+    if args.place.behind.is_given() && (has_systemd() || http_client::is_ready(config.ops.bind, READY_TIMEOUT).await) {
+        names = portal_names(&owner(pin)?).await.context("cannot list the web applications")?;
+    }
+    args.place.behind.print(&config, &names)?;
+    // An order cannot succeed before the web server is configured.
+    let awaits_web_server = is_behind && config.acme.is_some();
+    if !awaits_web_server && !config.is_tls_terminated() {
+        say_about_certificate(&config, pin).await?;
+    }
     say_what_is_next(&config, invitation)?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn plain_name(text: &str) -> anyhow::Result<String> {
+/// The host names that the built-in portal serves.
+async fn portal_names(client: &Client) -> anyhow::Result<Vec<String>> {
+    let list: ObjectList = client.read("/api/v1/objects", &[]).await?;
+    let name = |object| match object {
+        Object::PortalGroup(group) if group.name == PortalGroup::BUILT_IN => Some(group.hostname),
+        Object::WebApplication(web) if web.portal_group == PortalGroup::BUILT_IN => Some(web.hostname),
+        _ => None,
+    };
+    Ok(list.objects.into_iter().filter_map(name).collect())
+}
+
+pub(super) fn plain_name(text: &str) -> anyhow::Result<String> {
     ensure!(!text.contains(['/', ':']), "give only a name, such as `access.example.com`; `--port` sets the port");
     Ok(text.trim_end_matches('.').to_ascii_lowercase())
 }
@@ -217,8 +263,10 @@ impl Drop for FirstStart {
     }
 }
 
-fn endpoint(config: &Valid) -> anyhow::Result<String> {
-    api::endpoint(&format!("https://{}", config.web.advertised())).map_err(anyhow::Error::msg)
+/// The advertised endpoint and, behind a web server, the local one that works without it.
+fn endpoints(config: &Valid) -> anyhow::Result<Vec<String>> {
+    let addresses = [config.web.advertised()].into_iter().chain(config.local_address().map(|it| it.to_string()));
+    addresses.map(|address| api::endpoint(&format!("https://{address}")).map_err(anyhow::Error::msg)).collect()
 }
 
 pub(super) fn save_context(config: &Valid, pin: Pin, token: &str) -> anyhow::Result<()> {
@@ -226,15 +274,15 @@ pub(super) fn save_context(config: &Valid, pin: Pin, token: &str) -> anyhow::Res
     // The context of an earlier cluster may hold the only copy of its token.
     let is_taken = stored.contexts.get(&config.host).is_some_and(|context| context.pin != pin);
     let name = if is_taken { format!("{}-{:.8}", config.host, pin.to_string()) } else { config.host.clone() };
-    stored.contexts.insert(name.clone(), Context { endpoints: vec![endpoint(config)?], pin, token: Token::new(token) });
+    stored.contexts.insert(name.clone(), Context { endpoints: endpoints(config)?, pin, token: Token::new(token) });
     stored.current = Some(name.clone());
     stored.store()?;
     output::line(format_args!("saved the owner's token in the context `{name}`"))
 }
 
 /// Gives this cluster's contexts the present pin and name, in case the CA was rotated or the server renamed.
-fn add_endpoint(config: &Valid, pin: Pin) -> anyhow::Result<()> {
-    let endpoint = endpoint(config)?;
+pub(super) fn add_endpoint(config: &Valid, pin: Pin) -> anyhow::Result<()> {
+    let endpoints = endpoints(config)?;
     let mut stored = Contexts::load()?;
     let mut has_changed = false;
     let pins = broker::pins(config)?;
@@ -242,9 +290,13 @@ fn add_endpoint(config: &Valid, pin: Pin) -> anyhow::Result<()> {
         context.pin = pin;
         has_changed = true;
     }
-    for context in stored.contexts.values_mut().filter(|it| it.pin == pin && !it.endpoints.contains(&endpoint)) {
-        context.endpoints.insert(0, endpoint.clone());
-        has_changed = true;
+    for context in stored.contexts.values_mut().filter(|it| it.pin == pin) {
+        for (at, endpoint) in endpoints.iter().enumerate() {
+            if !context.endpoints.contains(endpoint) {
+                context.endpoints.insert(at, endpoint.clone());
+                has_changed = true;
+            }
+        }
     }
     if has_changed {
         stored.store()?;
@@ -258,16 +310,17 @@ pub(super) fn owner(pin: Pin) -> anyhow::Result<Client> {
     // A context under an earlier name may have a revoked token.
     let current = stored.current.as_ref().and_then(|name| stored.contexts.get(name));
     let context = current.into_iter().chain(stored.contexts.values()).find(|context| context.pin == pin);
-    Ok(Client::new(
-        context.context("there is no context for this cluster: run `sudo selvedge cluster recover-owner`")?,
-        None,
-    )?)
+    let mut context =
+        context.context("there is no context for this cluster: run `sudo selvedge cluster recover-owner`")?.clone();
+    // A web server in front may not lead here yet.
+    context.endpoints.sort_by_key(|endpoint| !is_local(endpoint));
+    Ok(Client::new(&context, None)?)
 }
 
-async fn connector_token(config: &Valid, pin: Pin) -> anyhow::Result<JoinToken> {
+pub(super) async fn connector_token(config: &Valid, pin: Pin) -> anyhow::Result<JoinToken> {
     let client = owner(pin)?;
     create_defaults(&client).await?;
     let body = NewKey::single_use(KeyKind::Connector, &config.name, DEFAULT_GROUP, 600);
     let answer: KeyMade = client.change(Method::POST, "/api/v1/keys", &body, Wait::Committed).await?;
-    JoinToken::new(Kind::Connector, &[endpoint(config)?], &answer.secret)
+    JoinToken::new(Kind::Connector, endpoints(config)?.pop().as_slice(), &answer.secret)
 }

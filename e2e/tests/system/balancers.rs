@@ -1,4 +1,4 @@
-//! HAProxy in front of a broker, and behind a connector.
+//! HAProxy and nginx in front of a broker, and HAProxy behind a connector.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -107,4 +107,58 @@ fn policies_records_and_applications_see_the_user_behind_a_load_balancer() {
     assert!(!refused.expect("curl").status.success());
     let metrics = http_get(deployment.brokers[0].ops, "/metrics").expect("metrics");
     assert!(metrics.contains("selvedge_proxy_headers_refused_total{reason=\"invalid\"} 1"), "{metrics}");
+}
+
+#[test]
+#[ignore = "interop"]
+fn administration_works_through_a_web_server_that_terminates_tls() {
+    let nginx = tool("nginx");
+    if !is_inside("balancers::administration_works_through_a_web_server_that_terminates_tls") {
+        return;
+    }
+    sh("echo 127.0.0.1 b1.brokers.test >>/etc/hosts");
+    let env = [
+        ("LISTEN", "127.0.0.1:8443"),
+        ("LISTEN_LOCAL", "127.0.0.1:8444"),
+        ("EDGE_BIND", "127.0.0.1:8443"),
+        ("WEB_BIND", "127.0.0.1:8443"),
+        ("EDGE_ADVERTISE", "b1.brokers.test:443"),
+        ("WEB_ADVERTISE", "b1.brokers.test:443"),
+        ("WEB_FORWARDED_FOR_FROM", "127.0.0.1"),
+        ("WEB_ADMIN_FROM", "127.0.0.1"),
+    ];
+    let env = env.map(|(name, value)| (format!("SELVEDGE_BROKER_{name}"), value.to_owned()));
+    let (mut deployment, pin) = Deployment::init(binary(), 1, "test", env.into());
+    deployment.brokers[0].web = ([127, 0, 0, 1], 8_444).into();
+    let token = deployment.start_first();
+    deployment.go_on(&pin, &token);
+    deployment.wait_until_it_says("health", "did not report its health");
+
+    let own = rcgen::generate_simple_self_signed(["b1.brokers.test".to_owned()]).expect("a certificate");
+    std::fs::write("/mnt/web.pem", own.cert.pem() + &own.signing_key.serialize_pem()).expect("a file");
+    let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|it| format!("{it}_temp_path /mnt/nginx;"));
+    let server = "listen 443 ssl; ssl_certificate /mnt/web.pem; ssl_certificate_key /mnt/web.pem;
+        proxy_ssl_server_name on; proxy_ssl_name b1.brokers.test; proxy_http_version 1.1;
+        proxy_set_header Upgrade $http_upgrade; proxy_set_header Connection $http_connection;
+        proxy_set_header X-Forwarded-For $proxy_add_x_forwarded_for; location / { proxy_pass https://127.0.0.1:8443; }";
+    let http = format!("http {{ access_log off; {} server {{ {server} }} }}", paths.concat());
+    let config = format!("user root; daemon off; master_process off; pid /mnt/nginx.pid; events {{}} {http}");
+    std::fs::write("/mnt/nginx.conf", config).expect("a file");
+    let mut web_server = Command::new(nginx);
+    web_server.args(["-e", "stderr", "-c", "/mnt/nginx.conf"]);
+    deployment.keep("nginx", web_server);
+    wait("the CLI and the broker's self-test to get through", || {
+        !deployment.says("health").contains("b1.brokers.test")
+    });
+
+    for (options, expected) in [
+        ("--interface 127.0.0.1", "unauthenticated"),
+        ("--interface 127.0.0.9 -H X-Forwarded-For:127.0.0.1", "admin_from"),
+        ("--interface 127.0.0.9 -H X-Forwarded-For:127.0.0.1 --connect-to :::8443", "admin_from"),
+        ("--connect-to :::8443", "X-Forwarded-For"),
+    ] {
+        let words = format!("-ksS --noproxy * https://b1.brokers.test/api/v1/cluster {options}");
+        let answer = said(&Command::new("curl").args(words.split(' ')).output().expect("it runs"));
+        assert!(answer.contains(expected), "{options}: {answer}");
+    }
 }

@@ -3,6 +3,7 @@
 //!
 //! **Invariant:** every way carries the same bytes, so whom the caller's TLS trusts does not depend on it.
 
+mod bridge;
 mod proxy;
 pub mod race;
 
@@ -18,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+pub use bridge::Bridge;
 pub use proxy::{Proxy, VARIABLES};
 
 use crate::cause::describe;

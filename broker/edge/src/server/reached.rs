@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use selvedge_proto::hello::ticket_hello;
-use selvedge_proto::outbound;
+use selvedge_proto::outbound::{self, Target, Way};
+use selvedge_proto::websocket::Listener;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
 
@@ -41,7 +42,7 @@ impl Edge {
     }
 
     /// Why the advertised address seems to lead nowhere; none if ends use it, or nothing speaks against it.
-    pub async fn unreachable(&self) -> Option<String> {
+    pub async fn unreachable(&self, is_tls_terminated: bool) -> Option<String> {
         let (Signs { reached, stranded }, own) =
             (*self.reached.0.lock(), self.ground.state().broker(self.ground.node())?);
         let is_used = !self.ends.is_empty() || reached.is_some_and(|at| at.elapsed() < RECENT);
@@ -57,7 +58,13 @@ impl Edge {
         }
         let (ticket, mut awaited) = self.tickets.mint_dial();
         let sent = async {
-            let mut stream = outbound::tcp(&own.edge, PROBE_TIMEOUT).await?.stream;
+            let mut stream = if is_tls_terminated && own.edge == own.web {
+                let behind = Some((own.web.as_str(), Listener::Edge));
+                let way = Way { websocket: true, ..Way::default() };
+                way.open(Target { address: &own.edge, behind, within: PROBE_TIMEOUT }).await?.0
+            } else {
+                outbound::tcp(&own.edge, PROBE_TIMEOUT).await?.stream
+            };
             stream.write_all(&ticket_hello(&own.host, &ticket)).await.map(|()| stream)
         };
         let why = match sent.await {

@@ -7,9 +7,12 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::http::{HeaderValue, header};
+use axum::response::IntoResponse as _;
 use hyper::server::conn::{http1, http2};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use ipnet::IpNet;
 use selvedge_broker_core::overload::Overload;
+use selvedge_proto::forwarded;
 use selvedge_proto::incoming::Incoming;
 use selvedge_proto::places::{Places, prefix};
 use selvedge_proto::stall::{self, Streams, Watched};
@@ -27,7 +30,7 @@ use super::eviction::{Connection, Connections, FINISHING_MAX};
 use super::metrics::{CONNECTIONS, CONNECTIONS_REFUSED_TOTAL};
 use super::tunnel::Tunnels;
 use crate::overload::pace_handshake;
-use crate::{Context, router};
+use crate::{Context, Problem, router};
 
 /// Concurrent connections; each further one evicts another.
 pub const CONNECTIONS_MAX: usize = 2_048;
@@ -43,6 +46,8 @@ pub const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Concurrent requests per HTTP/2 connection.
 pub const STREAMS_PER_CONNECTION_MAX: u32 = 64;
+/// Stands for the unknown port of a caller that a proxy has named.
+const FORWARDED_PORT: u16 = 0;
 const HEADER_BYTES_MAX: usize = 32 * 1024;
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -73,6 +78,8 @@ impl Web {
         tasks.spawn(stop.clone().run_until_cancelled_owned(acme::keep(context.clone())));
         let server = Server {
             public: context.public.clone(),
+            port: address.port(),
+            proxies: context.site.forwarded_for_from.as_slice().into(),
             overload: context.overload.clone(),
             tunnels: context.site.websocket.then(|| Tunnels::new(context.edge.clone(), listener.handover())),
             router: router::router(context, console),
@@ -103,6 +110,8 @@ impl Web {
 }
 
 struct Server {
+    port: u16,
+    proxies: Arc<[IpNet]>,
     public: Arc<acme::Public>,
     overload: Arc<Overload>,
     tunnels: Option<Tunnels>,
@@ -148,12 +157,13 @@ impl Server {
         let acceptor = TlsAcceptor::from(self.certificates.with(self.public.clone()));
         let (router, tunnels, stop) = (self.router.clone(), self.tunnels.clone(), self.stop.clone());
         let overload = self.overload.clone();
+        let proxies = self.is_from_proxy(&stream, source).then(|| self.proxies.clone());
         let entry = Arc::new(self.evictable.add(source.ip()));
         self.tasks.spawn(async move {
             let _held = (permit, place, Open::new());
             let serving = async {
                 pace_handshake(&overload, source.ip()).await;
-                connection(stream, source, acceptor, router, tunnels, &entry, &stop).await;
+                connection(stream, source, proxies, acceptor, router, tunnels, &entry, &stop).await;
             };
             tokio::select! {
                 () = serving => {}
@@ -163,11 +173,20 @@ impl Server {
             }
         });
     }
+
+    /// Connections to `listen_local` and inside WebSockets arrive on other ports. Their callers write their own headers,
+    /// even if they share a proxy's address.
+    fn is_from_proxy(&self, stream: &TcpStream, source: SocketAddr) -> bool {
+        forwarded::is_listed(source.ip(), &self.proxies)
+            && source.port() != FORWARDED_PORT
+            && stream.local_addr().ok().is_none_or(|local| local.port() == self.port)
+    }
 }
 
 async fn connection(
     stream: TcpStream,
     source: SocketAddr,
+    proxies: Option<Arc<[IpNet]>>,
     acceptor: TlsAcceptor,
     router: Router,
     tunnels: Option<Tunnels>,
@@ -190,15 +209,26 @@ async fn connection(
     let service = hyper::service::service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
         asked.send_replace(());
         let running = tracked.begin_request();
-        request.extensions_mut().insert(Source(source));
-        let tunnel = tunnels.as_ref().filter(|_| !is_http2).and_then(|tunnels| tunnels.accept(&mut request, source));
+        let caller = match &proxies {
+            Some(proxies) => {
+                forwarded::caller(request.headers(), proxies).map(|ip| SocketAddr::new(ip, FORWARDED_PORT))
+            }
+            None => Some(source),
+        };
+        let unrouted = match caller {
+            Some(caller) => {
+                request.extensions_mut().insert(Source(caller));
+                tunnels.as_ref().filter(|_| !is_http2).and_then(|tunnels| tunnels.accept(&mut request, caller))
+            }
+            None => Some(Problem::invalid(forwarded::MISSING).into_response()),
+        };
         let (parts, body) = request.into_parts();
         let (body, rest) = Lent::new(body);
         let answer = router.clone().oneshot(axum::extract::Request::from_parts(parts, axum::body::Body::new(body)));
         async move {
             stall::request_began();
-            if let Some(accepted) = tunnel {
-                return Ok(accepted.map(Watched::new));
+            if let Some(response) = unrouted {
+                return Ok(response.map(Watched::new));
             }
             let mut answer = answer.await;
             if is_http2 {
