@@ -9,6 +9,7 @@ use selvedge_acme::Settings as Acme;
 use selvedge_link::dial::Via;
 use selvedge_link::join;
 use selvedge_link::service::config;
+use selvedge_proto::os::portal_socket;
 use selvedge_types::name::Host;
 use serde::Deserialize;
 
@@ -25,6 +26,7 @@ struct File {
     join: Option<join::Settings>,
     #[serde(default)]
     metrics_from: Vec<String>,
+    broker: Option<Broker>,
     listen: Option<SocketAddr>,
     listen_http: Option<SocketAddr>,
     health: Option<SocketAddr>,
@@ -41,6 +43,21 @@ struct File {
     via: Via,
 }
 
+/// The broker on this server, whose port the portal shares.
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Broker {
+    pub(super) socket: PathBuf,
+    /// The broker's user, unless it is the portal's.
+    pub(super) uid: Option<u32>,
+}
+
+impl Default for Broker {
+    fn default() -> Self {
+        Self { socket: portal_socket::PATH.into(), uid: None }
+    }
+}
+
 /// A chain, leaf first, and its key, as PEM.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -55,6 +72,10 @@ pub struct Config {
     pub(super) state: PathBuf,
     pub(super) join: Option<join::Settings>,
     pub(super) metrics_from: Vec<IpNet>,
+    pub(super) broker: Option<Broker>,
+    pub(super) inherited: Option<portal_socket::Settings>,
+    /// Web servers that terminate TLS in front of the broker's port.
+    pub(super) forwarded_for_from: Vec<IpNet>,
     pub(super) listen: SocketAddr,
     /// Off by default: port 80 may belong to another portal, a web server, or the program that renews certificates.
     pub(super) listen_http: Option<SocketAddr>,
@@ -77,10 +98,38 @@ impl Config {
         config::load(path, Self::parse).map_err(Error::Config)
     }
 
+    /// Adds the settings of the broker whose port the portal shares. The file's own take precedence.
+    pub(super) fn inherit(mut self, settings: Option<&portal_socket::Settings>) -> Result<Self, String> {
+        let Some(settings) = settings.filter(|_| self.broker.is_some()) else { return Ok(self) };
+        self.forwarded_for_from = config::networks("web.forwarded_for_from", &settings.forwarded_for_from)?;
+        if !self.forwarded_for_from.is_empty() {
+            // All connections come from the web server's address.
+            self.connections_per_address_max = self.connections_max;
+        }
+        if self.acme.is_none() {
+            self.acme = settings.acme.clone().map(|portal_socket::Acme { directory, contact, ca }| Acme {
+                directory,
+                contact,
+                ca,
+                agree_to_terms: true,
+                eab_key_id: None,
+                eab_key_file: None,
+                dns_hook: Vec::new(),
+                wildcards: Vec::new(),
+            });
+        }
+        self.via = settings.via.clone().into_iter().chain(self.via).collect();
+        self.inherited = Some(settings.clone());
+        Ok(self)
+    }
+
     fn parse(text: &str) -> Result<Self, String> {
         let mut file: File = config::from_toml(text)?;
+        if file.broker.is_some() && (file.listen.is_some() || file.join.is_some()) {
+            return Err("`broker` cannot be combined with `listen` or `join`".to_owned());
+        }
         match &file.acme {
-            None if file.certificates.is_empty() => {
+            None if file.certificates.is_empty() && file.broker.is_none() => {
                 return Err("no certificates: add `[[certificates]]` or `[acme]`".to_owned());
             }
             Some(acme) if !acme.agree_to_terms => {
@@ -124,6 +173,9 @@ impl Config {
             proxy_protocol_from: config::networks("proxy_protocol_from", &file.proxy_protocol_from)?,
             metrics_from: config::networks("metrics_from", &file.metrics_from)?,
             join: config::join(file.join)?,
+            broker: file.broker,
+            inherited: None,
+            forwarded_for_from: Vec::new(),
             listen,
             listen_http: file.listen_http,
             health,
@@ -149,6 +201,7 @@ mod tests {
         assert_eq!(with("[acme]\r\nagree_to_terms = true\r\n").unwrap().listen.port(), 443);
         for (more, needle) in [
             ("", "no certificates"),
+            ("listen = '0.0.0.0:443'\n[broker]", "cannot be combined"),
             ("[acme]", "agree_to_terms"),
             ("[acme]\nagree_to_terms = true\nwildcards = ['*.a.example']", "needs `acme.dns_hook`"),
             ("[acme]\nagree_to_terms = true\ndns_hook = ['x']\nwildcards = ['a.example']", "not a name such as"),

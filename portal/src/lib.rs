@@ -10,6 +10,7 @@
 mod acme;
 mod backlog;
 mod batch;
+mod built_in;
 mod certificates;
 mod challenges;
 mod config;
@@ -55,6 +56,7 @@ use selvedge_link::enrol::EnrolKind;
 use selvedge_link::places::Places;
 use selvedge_link::service::{self, Service};
 use selvedge_proto::incoming::Incoming;
+use selvedge_proto::os::portal_socket::proxied_tls;
 use selvedge_session::Client;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -147,15 +149,21 @@ pub fn check(config: &Config) -> Result<(), Error> {
 /// **Errors**: only for problems found before it starts; after that it retries indefinitely.
 pub async fn run(service: Service) -> Result<(), Error> {
     let config = Config::load(&service.file)?;
+    if let Some(broker) = &config.broker {
+        return Box::pin(built_in::run(&service, &config, broker)).await;
+    }
     let (join, dir) = (config.join.clone(), config.state.clone());
-    service::while_joined(join.as_ref(), EnrolKind::Portal, &dir, &service.signals, serve(&service, config)).await
+    service::while_joined(join.as_ref(), EnrolKind::Portal, &dir, &service.signals, serve(&service, config, None)).await
 }
 
-async fn serve(service: &Service, config: Config) -> Result<(), Error> {
+async fn serve(service: &Service, config: Config, from_broker: Option<Incoming>) -> Result<(), Error> {
     let certificates = Arc::new(Certificates::load(&config).map_err(Error::Config)?);
     let trust = Trust::load(&config).map_err(Error::Config)?;
-    let address = config.listen;
-    let public = listen(address, &config).await?;
+    let (address, public) = match from_broker {
+        Some(incoming) => ("the broker's port".to_owned(), incoming),
+        None => (config.listen.to_string(), listen(config.listen, &config).await?),
+    };
+    let proxied = proxied_tls().map_err(|error| Error::Config(format!("cannot create a certificate: {error}")))?;
     let plain = match config.listen_http {
         Some(address) => Some(listen(address, &config).await?),
         None => None,
@@ -184,7 +192,7 @@ async fn serve(service: &Service, config: Config) -> Result<(), Error> {
     });
     info!(listen = %address, "portal started");
     let mut tasks = JoinSet::new();
-    tasks.spawn(listener::serve(portal.clone(), public));
+    tasks.spawn(listener::serve(portal.clone(), public, proxied));
     if let Some(plain) = plain {
         tasks.spawn(to_https::serve(portal.clone(), plain));
     }

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use rustls::ServerConfig;
 use selvedge_link::places::{Place, subscriber};
 use selvedge_proto::stall::{STALL_TIMEOUT, Streams, Watched};
-use selvedge_proto::{incoming, tls};
+use selvedge_proto::{forwarded, incoming, tls};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -49,13 +49,16 @@ pub(super) const STREAMS_MAX: u32 = 128;
 /// Bytes of uploads that can wait in memory, for one request and for one connection.
 const WINDOW_BYTES: (u32, u32) = (1 << 20, 3 << 20);
 
-pub(super) async fn serve(portal: Arc<Portal>, mut listener: incoming::Incoming) {
+/// `proxied` is for web servers that have terminated the browser's TLS.
+pub(super) async fn serve(portal: Arc<Portal>, mut listener: incoming::Incoming, proxied: ServerConfig) {
     let builder = ServerConfig::builder_with_provider(tls::provider().clone()).with_safe_default_protocol_versions();
     let builder = builder.expect("the provider has cipher suites for the default versions");
     let mut config = builder.with_no_client_auth().with_cert_resolver(portal.certificates.clone());
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), CHALLENGE_ALPN.to_vec()];
-    let acceptor = TlsAcceptor::from(Arc::new(config));
+    let [direct, proxied] = [config, proxied].map(|config| TlsAcceptor::from(Arc::new(config)));
     while let Some((stream, source, place)) = accept(&portal, &mut listener).await {
+        let is_proxied = forwarded::is_listed(source, &portal.config.load().forwarded_for_from);
+        let acceptor = if is_proxied { &proxied } else { &direct };
         tokio::spawn(connection(portal.clone(), acceptor.clone(), stream, source, place));
     }
 }

@@ -47,7 +47,7 @@ impl Credential {
         }
         let (path, method) = (asked.head.uri.path(), asked.head.method.as_str());
         let mut open = asked.site.application(&asked.hostname).into_iter().flat_map(|own| &own.open_paths);
-        match open.find(|open| is_open(open, method, path, asked.connection.source)) {
+        match open.find(|open| is_open(open, method, path, asked.source)) {
             None => Ok(None),
             Some(_) if !open_path::is_plain(path) => Err(Problem::Rejected(
                 "a path that requires no sign-in can contain only letters, digits and `/-._~@:=,+`, without \

@@ -50,7 +50,7 @@ pub(super) async fn forward(asked: &mut Asked<'_>, body: &mut Option<Incoming>) 
     let upgrade = asked.head.extensions.remove::<OnUpgrade>().filter(|_| asked.wants_websocket());
     let credential = Credential::of(asked)?.ok_or(Problem::SignIn)?;
     let is_anonymous = matches!(credential, Credential::OpenPath(_));
-    let take_place = || asked.portal.anonymous.take(subscriber(asked.connection.source)).ok_or(Problem::Busy);
+    let take_place = || asked.portal.anonymous.take(subscriber(asked.source)).ok_or(Problem::Busy);
     let place = is_anonymous.then(take_place).transpose()?;
     let known = asked.portal.visitors.find(asked, &credential).await?;
     asked.connection.has_login.fetch_or(!is_anonymous, Ordering::Relaxed);
@@ -65,7 +65,7 @@ pub(super) async fn forward(asked: &mut Asked<'_>, body: &mut Option<Incoming>) 
         known.pool.check_access(&way).await?;
         return Err(Problem::RawPath);
     }
-    let passage = Passage { site: &asked.site, application, source: asked.connection.source };
+    let passage = Passage { site: &asked.site, application, source: asked.source };
     let mut request = Request::new(());
     *request.method_mut() = asked.head.method.clone();
     *request.uri_mut() = asked.head.uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();

@@ -9,7 +9,7 @@ use hyper::body::Incoming;
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode, Version};
-use selvedge_proto::jwks;
+use selvedge_proto::{forwarded, jwks};
 use selvedge_session::Client;
 
 use super::cookies::Cookies;
@@ -30,6 +30,8 @@ pub(super) struct Asked<'a> {
     pub(super) portal: &'a Portal,
     pub(super) site: Arc<Site>,
     pub(super) connection: &'a Connection,
+    /// The browser's address. A web server's connection carries the requests of many.
+    pub(super) source: IpAddr,
     pub(super) head: Parts,
     /// In canonical form. It may be one that this portal does not present.
     pub(super) hostname: String,
@@ -142,12 +144,18 @@ impl<'a> Asked<'a> {
         let hostname = target::check(&head).map_err(Problem::Rejected)?;
         let cookies = Cookies::read(&head.headers, &hostname).ok_or(Problem::TooManyCookies)?;
         let site = portal.ready_site().ok_or(Problem::Busy)?;
-        Ok(Self { portal, site, connection, head, hostname, cookies })
+        let config = portal.config.load();
+        let source = if forwarded::is_listed(connection.source, &config.forwarded_for_from) {
+            forwarded::caller(&head.headers, &config.forwarded_for_from).ok_or(Problem::Rejected(forwarded::MISSING))?
+        } else {
+            connection.source
+        };
+        Ok(Self { portal, site, connection, source, head, hostname, cookies })
     }
 
     /// The client that speaks for this browser with a grant.
     pub(super) fn client(&self, grant: Bytes) -> Client {
-        self.portal.client.for_browser(self.connection.source, grant)
+        self.portal.client.for_browser(self.source, grant)
     }
 
     /// A parameter of the query; empty if there is none.

@@ -48,7 +48,7 @@ impl Visitors {
     /// **Errors**: [`Error::Reauthenticate`] if the grant is not valid.
     pub(super) async fn find(&self, asked: &Asked<'_>, credential: &Credential) -> Result<Known, Error> {
         let grant = credential.grant();
-        let key = (grant.clone(), asked.connection.source);
+        let key = (grant.clone(), asked.source);
         let is_current = |known: &&Known| {
             known.signed.elapsed() < IDENTITY_AGE_MAX && known.site.position() == asked.site.position()
         };

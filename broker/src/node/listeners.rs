@@ -1,11 +1,13 @@
 //! All sockets that a broker listens on, bound before anything else happens.
 
 use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
 
 use selvedge_domain::rows::BrokerRole;
 use selvedge_proto::incoming::{Handover, Incoming};
 
 use super::Error;
+use super::portal::LocalPortal;
 use super::shared_port::{Routes, SharedPort};
 use crate::config::Valid;
 
@@ -14,6 +16,7 @@ pub(super) struct Listeners {
     pub(super) web: Incoming,
     pub(super) peer: Incoming,
     pub(super) ops: tokio::net::TcpListener,
+    pub(super) portal: Arc<LocalPortal>,
     /// Feeds those of the first three that have no socket of their own.
     pub(super) shared: Option<SharedPort>,
 }
@@ -35,18 +38,24 @@ impl Listeners {
         let (to_edge, edge) = listener("edge", config.edge.bind)?;
         let (to_web, web) = listener("web", config.web.bind)?;
         let (to_peer, peer) = listener("peer", config.peer.bind)?;
+        let portal = LocalPortal::new(config.portal_socket.clone());
         let routes = Routes {
             edge: to_edge.filter(|_| roles.contains(&BrokerRole::Edge)),
             web: to_web.filter(|_| roles.contains(&BrokerRole::Web)),
             peer: to_peer,
+            portal: portal.clone(),
             web_hosts: config.web_hosts(),
         };
         let shared = config.listen.map(|address| bind("listen", address, balanced)).transpose()?;
+        let shared = match (shared, config.listen_local) {
+            (Some(shared), Some(address)) => Some(bind("listen_local", address, |socket| shared.with_direct(socket))?),
+            (shared, _) => shared,
+        };
         let ops = bind("ops", config.ops.bind, |socket| {
             socket.set_nonblocking(true)?;
             tokio::net::TcpListener::from_std(socket)
         })?;
-        Ok(Self { edge, web, peer, ops, shared: shared.map(|incoming| SharedPort { incoming, routes }) })
+        Ok(Self { edge, web, peer, ops, portal, shared: shared.map(|incoming| SharedPort { incoming, routes }) })
     }
 }
 

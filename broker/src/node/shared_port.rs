@@ -1,7 +1,7 @@
-//! One port for the edge, the web listener and other brokers. The ClientHello decides which of them gets a connection.
+//! One port for the edge, the web listener, other brokers and a portal. The ClientHello decides which gets a connection.
 //!
 //! **Invariant:** nothing is read from or written to a connection here, so each listener treats it as it would on a port of
-//! its own. Whatever is for neither the web listener nor a broker goes to the edge, which does not answer strangers.
+//! its own. Whatever is for none of the others goes to the edge, which does not answer strangers.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
@@ -16,6 +16,7 @@ use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
+use super::portal::LocalPortal;
 use crate::metrics::SHARED_PORT_REFUSED_TOTAL;
 
 /// Time limit for a ClientHello.
@@ -35,8 +36,16 @@ pub(super) struct Routes {
     pub(super) edge: Option<Handover>,
     pub(super) web: Option<Handover>,
     pub(super) peer: Option<Handover>,
+    pub(super) portal: Arc<LocalPortal>,
     /// The names and addresses by which the web listener is called.
     pub(super) web_hosts: Vec<String>,
+}
+
+enum Route {
+    Edge,
+    Web,
+    Peer,
+    Portal,
 }
 
 impl SharedPort {
@@ -73,11 +82,17 @@ impl Routes {
     /// **Errors** the reason why the connection was closed.
     async fn hand_over(&self, stream: TcpStream, from: SocketAddr) -> Result<(), &'static str> {
         let hello = tokio::time::timeout(HELLO_TIMEOUT, peek_hello(&stream)).await.map_err(|_| "silent")?;
-        let listener = hello.map_or(&self.edge, |hello| self.listener_for(&hello)).as_ref().ok_or("no_listener")?;
-        listener.try_send((stream.into_std().map_err(|_| "busy")?, from)).map_err(|_| "busy")
+        let stream = stream.into_std().map_err(|_| "busy")?;
+        let listener = match hello.map_or(Route::Edge, |hello| self.route(&hello)) {
+            Route::Edge => &self.edge,
+            Route::Web => &self.web,
+            Route::Peer => &self.peer,
+            Route::Portal => return self.portal.pass(stream, from).await,
+        };
+        listener.as_ref().ok_or("no_listener")?.try_send((stream, from)).map_err(|_| "busy")
     }
 
-    fn listener_for(&self, hello: &Hello) -> &Option<Handover> {
+    fn route(&self, hello: &Hello) -> Route {
         let offers = |protocol: &[u8]| hello.alpn.iter().any(|entry| entry == protocol);
         // A caller that dials an address sends no name.
         let is_called = |host: &String| match &hello.server_name {
@@ -85,9 +100,10 @@ impl Routes {
             None => host.parse::<IpAddr>().is_ok(),
         };
         match hello.kind() {
-            Kind::Other if offers(PEER_ALPN) => &self.peer,
-            Kind::Other if offers(PINNED_ALPN) || self.web_hosts.iter().any(is_called) => &self.web,
-            _ => &self.edge,
+            Kind::Other if offers(PEER_ALPN) => Route::Peer,
+            Kind::Other if offers(PINNED_ALPN) || self.web_hosts.iter().any(is_called) => Route::Web,
+            Kind::Other if hello.server_name.as_ref().is_some_and(|name| self.portal.serves(name)) => Route::Portal,
+            _ => Route::Edge,
         }
     }
 }
@@ -146,7 +162,8 @@ mod tests {
         let address = incoming.address();
         let [(to_edge, mut edge), (to_web, mut web), (to_peer, mut peer)] = [(); 3].map(|()| Incoming::shared(address));
         let web_hosts = vec!["access.example".to_owned()];
-        let routes = Routes { edge: Some(to_edge), web: Some(to_web), peer: Some(to_peer), web_hosts };
+        let portal = LocalPortal::new("unused".into());
+        let routes = Routes { edge: Some(to_edge), web: Some(to_web), peer: Some(to_peer), portal, web_hosts };
         tokio::spawn(SharedPort { incoming, routes }.serve());
         let ticket = Ticket::from_bytes(&[7; 32]).unwrap().alpn();
         for (sent, expected) in [

@@ -1,8 +1,9 @@
 //! `selvedge portal`
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use anyhow::Context as _;
 use selvedge_api::Verbatim;
 use selvedge_api::machines::{PortalList, PortalView};
 use selvedge_link::enrol::EnrolKind;
@@ -36,6 +37,12 @@ pub enum Command {
     Enrol(Enrol),
     /// Run a portal, which serves its group's web applications to browsers
     Run(File),
+    /// In a container: run the built-in portal, behind the port of the broker that shares `/run/selvedge-portal`
+    Attach {
+        /// Directory for its state and its `portal.toml`, which is created if it is missing
+        #[arg(long, value_name = "DIR", default_value = "/var/lib/selvedge")]
+        dir: PathBuf,
+    },
     /// Check a portal's configuration file and the certificates that it names
     Check(File),
     /// Manage API tokens for web applications
@@ -50,9 +57,21 @@ pub struct File {
     pub config: PathBuf,
 }
 
+pub async fn attach(dir: &Path, global: &Global) -> anyhow::Result<ExitCode> {
+    let file = dir.join("portal.toml");
+    if !file.exists() {
+        let text =
+            toml::to_string(&serde_json::json!({ "state": dir.join("portal").to_string_lossy(), "broker": {} }))?;
+        selvedge_proto::private_file::replace(&file, text.as_bytes())
+            .with_context(|| format!("cannot write `{}`", file.display()))?;
+    }
+    super::service::portal(&file, global).await
+}
+
 pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
         Command::Run(file) => return super::service::portal(&file.config, global).await,
+        Command::Attach { dir } => return attach(&dir, global).await,
         Command::Enrol(args) => return connector::enrol(args, EnrolKind::Portal).await,
         Command::Check(file) => {
             portal::check(&Config::load(&file.config)?)?;

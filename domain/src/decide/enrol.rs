@@ -9,7 +9,7 @@ use crate::limits::{CODE_DAYS_MAX, CODE_USES_MAX, Limit};
 use crate::permission::Permission;
 use crate::rows::{
     AdminRole, Agent, AuthorityStanding, Broker, BrokerRole, Certificate, Connector, Device, EnrolKey, EnrolKind,
-    Enrolment, Gateway, Portal, User, Workload,
+    Enrolment, Gateway, Portal, PortalGroup, User, Workload,
 };
 use crate::state::{IndexKey, Table};
 
@@ -19,7 +19,9 @@ use super::{
 };
 
 pub(super) fn create_key(draft: &mut Draft, create: &CreateEnrolKey) -> Result<(), Rejected> {
-    draft.need(Permission::Enrol)?;
+    if !is_for_built_in_portal(draft, create) {
+        draft.need(Permission::Enrol)?;
+    }
     check_name(&create.name)?;
     let cluster = draft.state.cluster().unwrap_or_default();
     let (uses_max, life_ms_max) = (cluster.limit(Limit::KeyUses), cluster.limit(Limit::KeyLifeMs));
@@ -100,6 +102,16 @@ pub(super) fn create_key(draft: &mut Draft, create: &CreateEnrolKey) -> Result<(
     }));
     draft.ids.push(id);
     Ok(())
+}
+
+/// An issuer enrols the portal on its own server, once an administrator has created the group for it.
+fn is_for_built_in_portal(draft: &Draft, create: &CreateEnrolKey) -> bool {
+    create.kind() == EnrolKind::Portal
+        && create.target == PortalGroup::BUILT_IN
+        && create.uses_max == 1
+        && draft.need_broker().is_ok()
+        && draft.need_broker_role(BrokerRole::Issuer).is_ok()
+        && draft.state.admits_built_in_portal()
 }
 
 /// A one-time code acts as its user: an enroller makes only small ones, and nobody one for a user who outranks them.

@@ -127,9 +127,9 @@ mod tests {
     use super::*;
     use crate::command::{Actor, Apply, ApplyPut, Body, LogIn, LogInOn, LogOut, UserFields};
     use crate::limits::BROWSER_LOGINS_MAX;
-    use crate::rows::{Browser, Directory, Login};
+    use crate::rows::{Browser, Directory, EnrolKind, Login};
     use crate::spec::{Key, Kind};
-    use crate::testing::{Replica, apply};
+    use crate::testing::{Replica, apply, key};
 
     const BASE: &str = "kind: Region\nname: eu\nlatitude: 1\nlongitude: 1\n---\nkind: ConnectorGroup\nname: eu\nregion: eu\n---\n\
         kind: PortalGroup\nname: partners\nhostname: apps.example.com\n---\n\
@@ -175,6 +175,21 @@ mod tests {
         let login = replica.state.find::<Login>(IndexKey::name("2")).unwrap().id();
         replica.done(Actor::BROKER, Body::LogOutBrowser(LogOut { login, refused: false }));
         assert_eq!(numbers(&replica), Vec::from_iter((3..BROWSER_LOGINS_MAX + 2).step_by(2)));
+    }
+
+    #[test]
+    fn a_broker_creates_join_tokens_only_for_its_built_in_portal() {
+        let mut replica = Replica::new();
+        let group = "{kind: PortalGroup, name: built-in, hostname: a.test}";
+        replica.done(replica.owner(), file(&format!("{BASE}---\n{group}")));
+        for (kind, target, uses) in [
+            (EnrolKind::Portal, "partners", 1),
+            (EnrolKind::Portal, "built-in", 2),
+            (EnrolKind::Workload, "built-in", 1),
+        ] {
+            assert_eq!(replica.refused(Actor::BROKER, key(kind, target, uses)), RejectedCode::Forbidden);
+        }
+        replica.done(Actor::BROKER, key(EnrolKind::Portal, "built-in", 1));
     }
 
     #[test]

@@ -19,6 +19,11 @@ pub struct PortalGroup {
 }
 by_id!(PortalGroup, Table::PortalGroup, |r| vec![IndexKey::name(&r.spec.name)]);
 
+impl PortalGroup {
+    /// Name of the group into which issuers enrol the portals on their own servers.
+    pub const BUILT_IN: &str = "built-in";
+}
+
 /// A segment's public host name.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct WebApplication {
@@ -153,6 +158,14 @@ pub struct Challenge {
 }
 
 impl State {
+    /// Returns true if issuers may enrol portals into [`PortalGroup::BUILT_IN`]. A revoked portal there stops that.
+    pub fn admits_built_in_portal(&self) -> bool {
+        let has_revoked =
+            |group: PortalGroup| self.sharing::<Portal>(&Shared::Owner(group.id())).iter().any(|portal| portal.revoked);
+        self.has_version_4()
+            && !self.find::<PortalGroup>(IndexKey::name(PortalGroup::BUILT_IN)).is_some_and(has_revoked)
+    }
+
     /// The portals of a group that are not revoked.
     pub fn portals_of(&self, group: Id) -> Vec<Portal> {
         self.sharing::<Portal>(&Shared::Owner(group)).into_iter().filter(|portal| !portal.revoked).collect()

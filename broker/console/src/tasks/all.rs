@@ -37,7 +37,41 @@ const fn machine(name: &'static str, title: &'static str, section: &'static str,
     }
 }
 
-pub(super) static ALL: [Task; 15] = [
+pub(super) static ALL: [Task; 16] = [
+    Task {
+        name: "publish",
+        title: "Publish a web application",
+        button: "Review change",
+        section: "/console/browser-access",
+        permission: Manage,
+        command: "selvedge app create HOST:PORT --allow GROUP --web NAME",
+        layout: &[section(
+            "",
+            &[
+                required(
+                    "address",
+                    "Private address",
+                    Text,
+                    "For example, wiki.internal:8080 or https://wiki.internal",
+                ),
+                required(
+                    "hostname",
+                    "Public host name",
+                    Text,
+                    "For example, wiki.example.com. The portal's server can read traffic to this name",
+                ),
+                required("groups", "Allowed groups", Names(Groups), "One group per box"),
+                required("target", "Connector group", Name(Objects(Kind::ConnectorGroup)), ""),
+                optional("name", "Name", Text, "Default: the private host"),
+                optional(
+                    "portal_group",
+                    "Portal group",
+                    Name(Objects(Kind::PortalGroup)),
+                    "Default: the only one, or the built-in portal on this server",
+                ),
+            ],
+        )],
+    },
     Task {
         name: "invite",
         title: "Invite a user",
@@ -287,8 +321,9 @@ pub(super) static ALL: [Task; 15] = [
                     Name(Objects(Kind::PortalGroup)),
                     "Create the portal group first, under Browser access",
                 ),
-                required("certificate", "Certificate file", Text, "Path on the portal's machine"),
-                required("key", "Key file", Text, "Path on the portal's machine"),
+                optional("acme", "Get certificates from Let's Encrypt (ACME)", Flag, "You accept its terms of service"),
+                optional("certificate", "Certificate file", Text, "Path on the portal's machine"),
+                optional("key", "Key file", Text, "Path on the portal's machine"),
             ],
         )],
     ),

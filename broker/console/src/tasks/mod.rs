@@ -1,6 +1,7 @@
-//! Forms for changes outside the configuration, which take effect at once.
+//! Forms for changes outside the configuration, which take effect at once, and for changes to several objects.
 
 mod all;
+mod publish;
 
 use askama::Template;
 use axum::http::StatusCode;
@@ -47,7 +48,7 @@ pub(super) async fn open(visitor: Visitor, Query(mut values): Query<Values>) -> 
             Refused { status: StatusCode::FORBIDDEN, why: "Ask an owner for the required role.".to_owned() }.page()
         );
     }
-    if task.name == "connector"
+    if matches!(task.name, "connector" | "publish")
         && let Some(only) = Source::Objects(Kind::ConnectorGroup).only(&visitor.ask).await
     {
         values.set("target", &only);
@@ -113,6 +114,7 @@ impl Request {
                 let user = NewUser { owner: self.task.name == "owner", ..self.parse()? };
                 self.invitation(&user.user_name, self.post("users/add", &user).await?)
             }
+            "publish" => return self.publish().await,
             "end-date" => return self.end_date().await,
             "rename" => {
                 self.post::<IgnoredAny>("users/rename", &self.parse::<UserRename>()?).await?;
@@ -232,11 +234,18 @@ impl Request {
         if self.task.name == "broker" && selvedge_domain::name::Host::parse(self.values.one("host")).is_err() {
             return Err(Mistake::at("host", "Enter only a host name, without a scheme or port"));
         }
+        let acme = (self.values.one("acme") == "true").then(|| " --acme".to_owned());
+        let [has_certificate, has_key] = ["certificate", "key"].map(|name| !self.values.one(name).is_empty());
+        if self.task.name == "portal" && (has_certificate != has_key || !(has_certificate || acme.is_some())) {
+            let missing = if has_certificate { "key" } else { "certificate" };
+            return Err(Mistake::at(missing, "Enter both files, or select ACME and leave both empty"));
+        }
         let single = ["interface", "certificate", "key", "host", "region"].map(|name| (name, self.values.one(name)));
         let all = allow.iter().map(|network| ("allow", network.as_str())).chain(single);
         Ok(all
             .filter(|(_, value)| !value.is_empty())
             .map(|(name, value)| format!(" --{name} {}", quoted(value)))
+            .chain(acme)
             .collect())
     }
 

@@ -23,7 +23,8 @@ pub(super) async fn list(State(context): State<Arc<Context>>, Seen(state): Seen)
             machine: attached.view(&state, is_up(&context, &row), row.enrolled_ms, row.into()),
         }
     };
-    Json(PortalList { portals: state.rows::<Portal>().map(view).collect() })
+    let built_in = context.built_in_portal.lock().clone();
+    Json(PortalList { portals: state.rows::<Portal>().map(view).collect(), built_in })
 }
 
 pub(super) fn is_up(context: &Context, portal: &Portal) -> bool {

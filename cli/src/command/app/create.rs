@@ -10,10 +10,11 @@ use selvedge_api::Verbatim;
 use selvedge_api::cluster::ClusterView;
 use selvedge_api::config::{ApplyAnswer, ApplyRequest};
 use selvedge_api::enrolment::{KeyKind, KeyMade, NewKey};
-use selvedge_api::machines::{ConnectorList, ConnectorView};
+use selvedge_api::machines::{ConnectorList, ConnectorView, PortalList};
+use selvedge_api::publish::Publication;
 use selvedge_domain::document::known_region;
 use selvedge_domain::name::{Host, is_in_zone};
-use selvedge_domain::spec::{ConnectorGroup, Kind, Object, Policy, Region, Rule, Segment, Zone};
+use selvedge_domain::spec::{ConnectorGroup, Kind, Object, Policy, Region, Rule, Segment, WebApplication, Zone};
 use selvedge_domain::words::host_and_port;
 
 use crate::api::{Client, Wait};
@@ -54,6 +55,12 @@ pub struct Create {
     /// Application group to put it in (default for a team lead: their only one)
     #[arg(long, value_name = "GROUP")]
     app_group: Option<String>,
+    /// Also publish it to browsers under this public host name; the portal's server can read that traffic
+    #[arg(long, value_name = "NAME", conflicts_with = "udp")]
+    web: Option<String>,
+    /// With `--web`: the portal group that serves it (default: the only one, or `built-in` on the broker's server)
+    #[arg(long, value_name = "GROUP", requires = "web")]
+    portal_group: Option<String>,
     /// The ports are UDP ports
     #[arg(long)]
     udp: bool,
@@ -75,6 +82,8 @@ pub async fn run(args: Create, global: &Global) -> anyhow::Result<ExitCode> {
     ensure!(args.port.is_none() || !address.contains('/'), "write the port in the URL, without `--port`");
     let (host, ports) =
         target(&args.port.as_ref().map_or_else(|| address.clone(), |port| format!("{address}:{port}")))?;
+    let has_one_port = matches!(&ports[..], [port] if !port.contains('-'));
+    ensure!(args.web.is_none() || has_one_port, "`--web` needs an application with one port");
     // A pasted URL may contain a password.
     let reason = format!("selvedge app create {host}:{}", ports.join(","));
     let client = command::client(global)?;
@@ -117,6 +126,22 @@ pub async fn run(args: Create, global: &Global) -> anyhow::Result<ExitCode> {
     // A rule without groups and users would allow everybody.
     let has_policy = !(args.allow.is_empty() && args.user.is_empty());
     objects.extend(has_policy.then_some(Object::Policy(policy)));
+    let mut notes = Vec::new();
+    if let Some(hostname) = &args.web {
+        ensure!(led.is_none(), "only administrators can publish an application to browsers");
+        let application = WebApplication {
+            name: name.clone(),
+            segment: name.clone(),
+            hostname: hostname.clone(),
+            portal_group: args.portal_group.clone().unwrap_or_default(),
+            tls: address.to_ascii_lowercase().starts_with("https://"),
+            ..WebApplication::default()
+        };
+        let portals: PortalList = client.read("/api/v1/portals", &[]).await?;
+        let publication = Publication::plan(application, &existing.objects, &portals).map_err(anyhow::Error::msg)?;
+        objects.extend(publication.objects);
+        notes = publication.notes;
+    }
 
     let expect_revision = Some(existing.revision);
     let mut body = ApplyRequest { objects, dry_run: true, reason, expect_revision, ..ApplyRequest::default() };
@@ -133,6 +158,9 @@ pub async fn run(args: Create, global: &Global) -> anyhow::Result<ExitCode> {
         answer = client.change(Method::POST, "/api/v1/apply", &body, Wait::default()).await?;
     }
     let exit = object::tell(answer, args.dry_run, args.json)?;
+    for note in notes {
+        warn(output::clean(&format!("note: {note}")));
+    }
     if !has_policy {
         warn(format_args!("note: to give access, run `selvedge policy create NAME --app {name} --allow GROUP`"));
     }

@@ -1,0 +1,73 @@
+//! The portal behind a broker's port.
+
+use selvedge_e2e::{Deployment, binary, free_ports, text, wait};
+
+use super::{APP, Application, START, Visitor};
+
+/// Makes the broker's web port a shared one, and starts an idle portal behind it.
+fn attach(deployment: &mut Deployment) {
+    let [socket, state, certificate, key, config, broker] =
+        ["socket", "portal", "portal.crt", "portal.key", "portal.toml", "b1.toml"].map(|name| deployment.path(name));
+    let own = rcgen::generate_simple_self_signed(["*.portal.test".to_owned()]).unwrap();
+    std::fs::write(&certificate, own.cert.pem()).unwrap();
+    std::fs::write(&key, own.signing_key.serialize_pem()).unwrap();
+    let shared = format!("listen = '{}'\nportal_socket = {socket:?}\n", deployment.brokers[0].web);
+    std::fs::write(&broker, shared + &std::fs::read_to_string(&broker).unwrap()).unwrap();
+    deployment.kill_broker(0);
+    deployment.start_broker(0);
+    let [health] = free_ports();
+    let settings = format!(
+        "state = {state:?}\nhealth = '{health}'\nbroker.socket = {socket:?}\n\
+         [[certificates]]\ncertificate = {certificate:?}\nkey = {key:?}\n"
+    );
+    std::fs::write(&config, settings).unwrap();
+    deployment.spawn("portal", &["portal", "run", "--config", text(&config)]);
+    deployment.wait_until_it_says("portal list --json", "start_page");
+}
+
+#[test]
+#[ignore = "interop"]
+fn one_command_publishes_through_the_brokers_port_and_a_deleted_portal_stays_out() {
+    let (mut shop, _) = crate::provider::shop(1, "");
+    let deployment = &mut shop.deployment;
+    attach(deployment);
+    deployment.connector("connector", &["app.internal"]);
+    assert!(deployment.get("/api/v1/portals")["portals"][0].is_null());
+
+    let application = Application::start();
+    let target = format!("app.internal:{}", application.address.port());
+    deployment.ok(&["app", "add", &target, "--allow", "sales", "--web", APP]);
+    let port = deployment.brokers[0].web.port();
+    assert!(
+        deployment
+            .apply(&format!("kind: PortalGroup\nname: built-in\nhostname: {START}\nport: {port}"))
+            .status
+            .success()
+    );
+    let mut ann = Visitor::new("ann");
+    let url = format!("https://{APP}:{port}/");
+    let connects =
+        |visitor: &Visitor| visitor.runtime.block_on(async { visitor.navigation(&url).send().await.is_ok() });
+    wait("the portal", || connects(&ann));
+    wait("the application", || ann.open(&url).status == 200);
+
+    deployment.ok(&["portal", "delete", "b1", "--force"]);
+    assert!(!connects(&Visitor::new("ann")));
+    deployment.kill("portal");
+    std::fs::remove_dir_all(deployment.path("portal")).unwrap();
+    let config = deployment.path("portal.toml");
+    deployment.spawn("portal", &["portal", "run", "--config", text(&config)]);
+    wait("the broker's refusal", || deployment.log_of(0).contains("cannot enrol by itself"));
+    assert!(deployment.get("/api/v1/portals")["portals"][0].is_null());
+}
+
+#[test]
+#[ignore = "interop"]
+fn a_web_application_is_published_with_one_form_in_a_browser() {
+    let mut deployment = Deployment::start(binary(), 1);
+    attach(&mut deployment);
+    // Creates the connector group, as `setup` does.
+    deployment.ok(&["app", "add", "git.internal:22"]);
+    deployment.browser_script("publish.js", &[]).run(|_: &str| String::new());
+    wait("the portal", || deployment.get("/api/v1/portals")["portals"][0]["up"] == true);
+}
