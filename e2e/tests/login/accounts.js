@@ -1,7 +1,7 @@
 // Accepts an invitation, or signs in with a local account, in a headless browser with a virtual authenticator.
 // Usage: accounts.js CHROMIUM FILE passkey|password USER URL
 // FILE keeps the user's passkey or seed between runs. Prints the text of the last page, and fails if it shows a problem.
-// With SHOTS set, takes screenshots into that directory.
+// With SHOTS set, takes screenshots into that directory. With APPLICATION set, waits for that text on a page behind a portal.
 const crypto = require('node:crypto');
 const fs = require('node:fs');
 const { setTimeout: sleep } = require('node:timers/promises');
@@ -55,13 +55,14 @@ async function fillIn(page) {
   for (const credential of own.credentials) await devtools.send('WebAuthn.addCredential', { authenticatorId, credential });
 
   await page.goto(url);
+  if (process.env.APPLICATION) await page.locator('form[data-passkey]').waitFor();
   if (await page.locator('form[data-passkey]').count()) {
     if (how === 'password') await fillIn(page);
     await look(page);
     const button = page.locator(how === 'password' ? 'details button' : 'form[data-passkey] button');
     await Promise.all([page.waitForNavigation(), button.click()]);
   }
-  await look(page);
+  await (process.env.APPLICATION ? page.getByText(process.env.APPLICATION).waitFor() : look(page));
   process.exitCode = await page.locator('.problem:visible').count();
   const toConsole = page.locator('a.button[href="/console"]');
   if (await toConsole.count()) await Promise.all([page.waitForNavigation(), toConsole.click()]);

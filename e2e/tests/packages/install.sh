@@ -81,6 +81,11 @@ sign_in laptop 'sudo selvedge join access.example.com' passkey ann@example.com >
 eventually 'the wiki' on laptop 'curl -sS --max-time 5 http://wiki.internal:8080/'
 echo "ok   revoked machines join again"
 
+expect 'can read it' on access "$(grep -m 1 '^sudo .* --web ' "$ROOT/docs/how-to/publish-web-applications.md")"
+eventually 401 on stranger "curl -s -o /dev/null -w '%{http_code}' https://wiki.example.com/"
+APPLICATION='the wiki' expect 'the wiki' browse stranger passkey ann@example.com https://wiki.example.com/
+echo "ok   browser access through the built-in portal"
+
 for name in sin-1 iad-1 access office laptop; do
   cp "$WORK"/upgrade/*.deb "$name/root/tmp.deb"
   started="systemctl show --property=ExecMainStartTimestampMonotonic --value 'selvedge-*'"
