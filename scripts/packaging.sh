@@ -27,3 +27,37 @@ write_client_licences() {
 }
 
 archive() { tar --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" "$@"; }
+
+tool() { "$root/scripts/tool" "$1"; }
+unpacked() { echo "$(dirname "$(tool "$1")")/root"; }
+
+# write_image VERSION amd64|arm64 PROGRAM: adds the program, glibc and the public certificate authorities to ./image, and
+# packs that as the OCI layout ./oci.
+write_image() {
+  local version=$1 architecture=$2 program=$3 loader=lib64/ld-linux-x86-64.so.2 debian libraries umoci library volume
+  [[ $architecture == amd64 ]] || loader=lib/ld-linux-aarch64.so.1
+  debian="$(unpacked glibc-amd64)" umoci="$(tool umoci)"
+  libraries="$(dirname "$(find "$(unpacked "glibc-$architecture")" -name libc.so.6)")"
+  install -D "$libraries/${loader#*/}" "image/$loader"
+  for library in libc.so.6 libm.so.6 libdl.so.2 libpthread.so.0; do install -D "$libraries/$library" "image/lib/$library"; done
+  install -D "$program" image/usr/bin/selvedge
+  for library in libc6 ca-certificates; do install -Dm 644 -t "image/usr/share/doc/$library" "$debian/usr/share/doc/$library/copyright"; done
+  mkdir -p image/etc/ssl/certs image/etc/selvedge state
+  awk 1 "$debian"/usr/share/ca-certificates/mozilla/*.crt >image/etc/ssl/certs/ca-certificates.crt
+  echo 'selvedge:x:65532:65532::/var/lib/selvedge:/nonexistent' >image/etc/passwd
+  echo 'selvedge:x:65532:' >image/etc/group
+  install -dm 1777 image/tmp
+  mkdir -p image/var/lib image/run
+  archive -cf layer.tar -C image .
+  # A new named volume gets the owner of the directory that it is mounted on.
+  for volume in var/lib/selvedge run/selvedge-portal run/selvedge-connector; do
+    archive --owner=65532 --group=65532 --mode=700 --transform "s|state|./$volume|" -rf layer.tar state
+  done
+  "$umoci" init --layout oci
+  "$umoci" new --image "oci:$version"
+  "$umoci" raw add-layer --image "oci:$version" layer.tar
+  "$umoci" config --image "oci:$version" --os linux --architecture "$architecture" --config.user 65532:65532 \
+    --config.entrypoint /usr/bin/selvedge --config.workingdir /var/lib/selvedge --config.volume /var/lib/selvedge \
+    --config.env PATH=/usr/bin --config.env HOME=/var/lib/selvedge --config.label "org.opencontainers.image.version=$version"
+  "$umoci" gc --layout oci
+}

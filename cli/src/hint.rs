@@ -25,13 +25,16 @@ pub fn add(error: anyhow::Error) -> anyhow::Error {
 /// Fails early if only root can read a path, or no broker is installed, so that the error has its real cause.
 #[cfg(feature = "broker")]
 pub fn check_access(path: &std::path::Path) -> anyhow::Result<()> {
+    let located = crate::install::container::locate_config(path);
+    let path = located.as_path();
     match rustix::fs::access(path, rustix::fs::Access::READ_OK).map_err(io::Error::from) {
         Err(error) if needs_root(&error) => {
             Err(anyhow::Error::new(error).context(format!("cannot read `{}`", path.display())))
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound && path == BROKER_CONFIG => anyhow::bail!(
             "no broker is installed here (`{BROKER_CONFIG}` not found): on a server, `selvedge setup NAME` \
-             writes it again; to check a client, run `selvedge client ping`"
+             writes it again; in a container, run `selvedge setup NAME --foreground`; to check a client, \
+             run `selvedge client ping`"
         ),
         _ => Ok(()),
     }

@@ -30,6 +30,13 @@ fn main() -> ExitCode {
     #[cfg(target_env = "gnu")]
     allocator::set_up_system();
     let words = grammar::expand(std::env::args_os().collect());
+    let words = match install::container::with_variables(words, std::env::vars_os()) {
+        Ok(words) => words,
+        Err(error) => {
+            command::warn(format_args!("error: {}", output::chain(&error)));
+            return ExitCode::from(FAILED);
+        }
+    };
     selvedge_client::terminal::main(
         || grammar::command_for(&words),
         &words,

@@ -97,7 +97,7 @@ impl OfBroker {
 
 impl Flags {
     fn sources(&self, file: &std::path::Path, global: &Global) -> Sources {
-        let mut sources = Sources::environment(file);
+        let mut sources = Sources::environment(&crate::install::container::locate_config(file));
         let set = self.set.iter().map(|(field, value)| (format!("--set {field}"), field.clone(), value.clone()));
         sources.flags.extend(set);
         // These global flags are configuration values too. clap also fills them from the environment, which is a source

@@ -8,7 +8,7 @@ use reqwest::Method;
 use selvedge_api::Verbatim;
 use selvedge_api::machines::{ConnectorList, ConnectorView, Move, Moved};
 use selvedge_connector as connector;
-use selvedge_link::enrol::{self, EnrolKind, Options};
+use selvedge_link::enrol::EnrolKind;
 use selvedge_link::retire::Retirement;
 
 use super::identity::Which;
@@ -56,15 +56,15 @@ pub enum Command {
 
 #[derive(Debug, clap::Args)]
 pub struct Enrol {
-    /// Address of a broker's web listener
+    /// Address of a broker's web listener (default: those in the join token)
     #[arg(long, value_name = "HOST:PORT")]
-    web: String,
-    /// The `secret` of a join token, from `selvedge key create`; `-` reads it from standard input
-    #[arg(long, env = "SELVEDGE_ENROL_SECRET", hide_env_values = true)]
+    web: Option<String>,
+    /// A join token, or only its `secret`; `-` reads it from standard input
+    #[arg(long, alias = "token", env = "SELVEDGE_ENROL_SECRET", hide_env_values = true)]
     secret: String,
-    /// Name for this machine
+    /// Name for this machine (default: its host name)
     #[arg(long)]
-    name: String,
+    name: Option<String>,
     /// State directory for the identity, created with mode 0700
     #[arg(long, value_name = "DIR")]
     state: PathBuf,
@@ -86,10 +86,9 @@ pub struct Run {
 }
 
 pub async fn enrol(args: Enrol, kind: EnrolKind) -> anyhow::Result<ExitCode> {
-    let secret = selvedge_client::terminal::prompt::secret(&args.secret)?.to_string();
+    let secret = selvedge_client::terminal::prompt::secret(&args.secret)?;
     let former = Retirement::sign(&args.state).ok();
-    let state =
-        enrol::enrol(Options { web: args.web, secret, kind, name: args.name, state_dir: args.state.clone() }).await?;
+    let state = selvedge_client::command::enrol_at(args.web, &secret, kind, args.name, &args.state).await?;
     crate::install::retire_replaced(former, &state).await;
     selvedge_client::command::say_enrolled(&state, &args.state, args.json)?;
     Ok(ExitCode::SUCCESS)

@@ -32,7 +32,14 @@ Examples:
 pub struct Join {
     /// A join token, such as from `selvedge connector create`, or `-` to read it from standard input; on a laptop, the cluster's name
     #[arg(value_name = "TOKEN|NAME", env = "SELVEDGE_JOIN_TOKEN", hide_env_values = true)]
-    token: String,
+    #[arg(required_unless_present_any = ["foreground", "token_file"])]
+    pub(super) token: Option<String>,
+    /// Read the join token from this file
+    #[arg(long, value_name = "FILE")]
+    pub(super) token_file: Option<PathBuf>,
+    /// In a container: enrol in the volume if it is empty, then run the service; needs no root
+    #[arg(long, conflicts_with = "pin")]
+    pub foreground: bool,
     /// Laptop: the cluster fingerprint, if its certificate is not from a public CA
     #[arg(long, value_name = "FINGERPRINT")]
     pin: Option<Pin>,
@@ -44,11 +51,14 @@ pub struct Join {
     interface: Vec<String>,
     /// Broker: the DNS name of this machine
     #[arg(long, value_name = "NAME")]
-    host: Option<String>,
+    pub(super) host: Option<String>,
+    /// Portal: order certificates from Let's Encrypt, or from this ACME directory; you accept that CA's terms of service
+    #[arg(long, value_name = "URL")]
+    acme: Option<Option<String>>,
     #[command(flatten)]
-    place: Place,
+    pub(super) place: Place,
     #[command(flatten)]
-    certificate: Certificate,
+    pub(super) certificate: Certificate,
 }
 
 /// What a machine is called, and where a broker is.
@@ -63,6 +73,9 @@ pub(super) struct Place {
     /// Broker: the port to listen on (default: 443)
     #[arg(long)]
     pub(super) port: Option<u16>,
+    #[cfg(feature = "broker")]
+    #[command(flatten)]
+    pub(super) behind: super::behind::Behind,
 }
 
 #[derive(Debug, clap::Args)]
@@ -93,23 +106,27 @@ impl Certificate {
 
     /// Returns the files as a table of a configuration, if the service can run with them.
     pub(super) fn settings(&self, service: &Service) -> anyhow::Result<Option<Value>> {
-        let Some((certificate, key)) = self.certificate.as_ref().zip(self.key.as_ref()) else {
-            return service.check(&[]).map(|()| None);
-        };
+        let files = self.files()?;
+        let paths = self.certificate.iter().chain(&self.key).map(std::path::absolute).collect::<Result<Vec<_>, _>>()?;
+        service.check(&paths.iter().map(PathBuf::as_path).collect::<Vec<_>>())?;
+        Ok(files)
+    }
+
+    /// Returns the files as a table of a configuration, if this process can use them.
+    pub(super) fn files(&self) -> anyhow::Result<Option<Value>> {
+        let Some((certificate, key)) = self.certificate.as_ref().zip(self.key.as_ref()) else { return Ok(None) };
         let (certificate, key) = (std::path::absolute(certificate)?, std::path::absolute(key)?);
         for path in [&certificate, &key] {
             std::fs::File::open(path).with_context(|| format!("cannot read `{}`", path.display()))?;
         }
         Identity::load_files(&certificate, &key).context("cannot use `--certificate` with `--key`")?;
-        service.check(&[&certificate, &key])?;
         Ok(Some(json!({ "certificate": certificate.to_string_lossy(), "key": key.to_string_lossy() })))
     }
 }
 
 impl Join {
     /// Refuses options of other kinds, and asks for those that a new configuration needs.
-    fn check_options(&self, kind: Kind) -> anyhow::Result<()> {
-        let is_new = !Service::of(kind).config().exists();
+    pub(super) fn check_options(&self, kind: Kind, is_new: bool) -> anyhow::Result<()> {
         let (name, has_certificate) = (kind.name(), self.certificate.key.is_some());
         for (option, is_given, is_needed, is_optional) in [
             ("--allow", !self.allow.is_empty(), kind == Kind::Connector, false),
@@ -117,25 +134,50 @@ impl Join {
             ("--host", self.host.is_some(), kind == Kind::Broker, false),
             ("--region", self.place.region.is_some(), false, kind == Kind::Broker),
             ("--port", self.place.port.is_some(), false, kind == Kind::Broker),
-            ("--certificate", has_certificate, kind == Kind::Portal, kind == Kind::Broker),
+            ("--certificate", has_certificate, false, matches!(kind, Kind::Broker | Kind::Portal)),
+            ("--acme", self.acme.is_some(), false, kind == Kind::Portal),
+            #[cfg(feature = "broker")]
+            ("--behind", self.place.behind.is_given(), false, kind == Kind::Broker),
         ] {
             ensure!(!is_given || is_needed || is_optional, "`{option}` does not apply to this token's kind, {name}");
             ensure!(is_given || !is_needed || !is_new, "a {name} needs `{option}`; see `selvedge join --help`");
         }
         Ok(())
     }
+
+    /// The settings that the options give to anything but a broker; null where an option is absent.
+    pub(super) fn settings(&self, certificate: Option<Value>) -> Value {
+        let some = |list: &[String]| (!list.is_empty()).then(|| json!(list));
+        let acme = self.acme.as_ref().map(|directory| match directory {
+            Some(directory) => json!({ "agree_to_terms": true, "directory": directory }),
+            None => json!({ "agree_to_terms": true }),
+        });
+        json!({
+            "allow": some(&self.allow),
+            "interfaces": some(&self.interface),
+            "certificates": certificate.map(|files| [files]),
+            "acme": acme,
+        })
+    }
 }
 
 pub async fn join(args: Join) -> anyhow::Result<ExitCode> {
-    let text = selvedge_client::terminal::prompt::secret(&args.token)?;
+    let text = match (&args.token, &args.token_file) {
+        (Some(token), None) => token.clone(),
+        (None, Some(path)) => {
+            selvedge_proto::text_file::read(path).with_context(|| format!("cannot read `{}`", path.display()))?
+        }
+        _ => anyhow::bail!("give either a join token or its file, not both"),
+    };
+    let text = selvedge_client::terminal::prompt::secret(&text)?;
     if is_cluster_name(&text) {
-        args.check_options(Kind::Device)?;
+        args.check_options(Kind::Device, false)?;
         super::laptop::sign_in(&text, args.pin, args.place.name).await?;
         return Ok(ExitCode::SUCCESS);
     }
     let token = JoinToken::parse(&text)?;
     ensure!(args.pin.is_none(), "`--pin` does not apply: a join token includes the cluster fingerprint");
-    args.check_options(token.kind)?;
+    args.check_options(token.kind, !Service::of(token.kind).config().exists())?;
     let mut files = Files::lock()?;
     if token.kind == Kind::Broker {
         #[cfg(not(feature = "broker"))]
@@ -147,6 +189,7 @@ pub async fn join(args: Join) -> anyhow::Result<ExitCode> {
             let site = if is_new { super::broker::site_of(&token).await? } else { Default::default() };
             if let Some(url) =
                 site.public_url.as_ref().filter(|_| site.acme_directory.is_none() && !args.certificate.is_given())
+                && !args.place.behind.terminates()
             {
                 crate::command::warn(format_args!(
                     "warning: without `--certificate`, browsers will not trust this broker as {url}"
@@ -155,18 +198,20 @@ pub async fn join(args: Join) -> anyhow::Result<ExitCode> {
             let config =
                 super::broker::prepare(&mut files, args.host.as_deref(), &args.place, &args.certificate, site).await?;
             super::broker::join(&mut files, &token, &config).await?;
+            args.place.behind.print(&config, &[])?;
             return Ok(ExitCode::SUCCESS);
         }
     }
-    let certificates = args.certificate.settings(&Service::of(token.kind))?.map(|files| [files]);
-    let some = |list: Vec<String>| Some(list).filter(|list| !list.is_empty());
-    let given = json!({ "allow": some(args.allow), "interfaces": some(args.interface), "certificates": certificates });
     let service = Service::of(token.kind);
+    let mut given = args.settings(args.certificate.settings(&service)?);
     let earlier = State::load(&service.state()).ok();
     if let Some(state) = &earlier
         && !selvedge_link::authorities::is_own_cluster(state, token.secret.pin()).await
     {
         return Err(service.of_another_cluster());
+    }
+    if token.kind == Kind::Portal {
+        super::portal::adapt(&mut given)?;
     }
     configure(&mut files, token.kind, given)?;
     // Any other token replaces the identity.
@@ -202,32 +247,47 @@ fn is_cluster_name(text: &str) -> bool {
 
 /// Writes and checks the configuration of anything but a broker.
 pub(super) fn configure(files: &mut Files, kind: Kind, mut given: Value) -> anyhow::Result<()> {
-    let check: fn(&Path) -> anyhow::Result<()> = match kind {
-        Kind::Connector => |path| Ok(selvedge_connector::Config::load(path)?.validate().map(drop)?),
-        Kind::Gateway => |path| Ok(selvedge_gateway::Config::load(path).map(drop)?),
-        Kind::Agent => |path| Ok(selvedge_agent::Config::load(path).map(drop)?),
-        Kind::Portal => |path| Ok(selvedge_portal::check(&selvedge_portal::Config::load(path)?).map(drop)?),
-        Kind::Device | Kind::Workload | Kind::Broker => return Ok(()),
-    };
+    if matches!(kind, Kind::Device | Kind::Workload | Kind::Broker) {
+        return Ok(());
+    }
     let service = Service::of(kind);
     given["state"] = json!(service.state());
     files.configure(&service.config(), &given, &Value::Null)?;
-    check(&service.config())
+    check_config(kind, &service.config())
 }
 
-/// Enrols anything but a broker.
+pub(super) fn check_config(kind: Kind, path: &Path) -> anyhow::Result<()> {
+    match kind {
+        Kind::Connector => selvedge_connector::Config::load(path)?.validate().map(drop)?,
+        Kind::Gateway => selvedge_gateway::Config::load(path).map(drop)?,
+        Kind::Agent => selvedge_agent::Config::load(path).map(drop)?,
+        Kind::Portal => selvedge_portal::check(&selvedge_portal::Config::load(path)?).map(drop)?,
+        Kind::Device | Kind::Workload | Kind::Broker => {}
+    }
+    Ok(())
+}
+
+/// Enrols the service of anything but a broker.
 pub(super) async fn enrol(files: &mut Files, token: &JoinToken, name: Option<String>) -> anyhow::Result<()> {
-    let (service, name) = (Service::of(token.kind), name.map_or_else(host_name, Ok)?);
-    let (kind, state_dir) = (token.kind.name().parse().map_err(anyhow::Error::msg)?, service.state());
+    let (name, state_dir) = (name.map_or_else(host_name, Ok)?, Service::of(token.kind).state());
     files.expect(&state_dir);
-    let former = Retirement::sign(&state_dir).ok();
-    let enrol = async |web: &str| {
-        let (web, secret) = (web.to_owned(), token.secret.text().to_owned());
-        Ok(enrol::replace(Options { web, secret, kind, name: name.clone(), state_dir: state_dir.clone() }).await?)
-    };
-    let state = settle(files, token.present(enrol).await)?;
-    super::retire_replaced(former, &state).await;
+    let state = settle(files, enrol_in(&state_dir, token, &name).await)?;
     say_enrolled(&state, &state_dir, false)
+}
+
+/// Enrols in a state directory, and retires the identity that was there.
+pub(super) async fn enrol_in(dir: &Path, token: &JoinToken, name: &str) -> Result<State, Failure> {
+    let former = Retirement::sign(dir).ok();
+    let enrol = async |web: &str| {
+        let kind: enrol::EnrolKind = token.kind.name().parse().map_err(anyhow::Error::msg)?;
+        let (web, secret) = (web.to_owned(), token.secret.text().to_owned());
+        anyhow::Ok(
+            enrol::replace(Options { web, secret, kind, name: name.to_owned(), state_dir: dir.to_owned() }).await?,
+        )
+    };
+    let state = token.present(enrol).await?;
+    super::retire_replaced(former, &state).await;
+    Ok(state)
 }
 
 /// Starts the service of anything but a broker. All but the client tell systemd when they are ready.

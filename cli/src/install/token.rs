@@ -61,6 +61,14 @@ impl JoinToken {
         join::command(&self.reveal(), join::options(self.enrol_kind()), install_url)
     }
 
+    /// How to use the token in a container. It is not repeated, because scripts search the output for it.
+    pub fn container_hint(&self) -> Option<String> {
+        let options = join::options(self.enrol_kind());
+        (self.kind != Kind::Device).then(|| {
+            format!("or, in a container: set SELVEDGE_JOIN_TOKEN to that token, and run `join --foreground{options}`")
+        })
+    }
+
     fn enrol_kind(&self) -> EnrolKind {
         EnrolKind::named(self.kind.name()).expect("both have the same kinds")
     }

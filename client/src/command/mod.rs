@@ -304,8 +304,8 @@ pub struct StateDir {
 
 #[derive(Debug, clap::Args)]
 pub struct Enrol {
-    /// Address of a broker's web listener
-    #[arg(long, value_name = "HOST:PORT", required_unless_present = "rule")]
+    /// Address of a broker's web listener (default: those in the join token)
+    #[arg(long, value_name = "HOST:PORT")]
     web: Option<String>,
     /// One-time code of a user, from `selvedge code create`; `-` reads it from standard input
     #[arg(long, conflicts_with = "secret", required_unless_present_any = ["secret", "rule"])]
@@ -598,14 +598,32 @@ pub async fn enrol(args: Enrol, workload: bool) -> anyhow::Result<ExitCode> {
         (Some(Kind::Device), _) | (None, false) => EnrolKind::Device,
     };
     let secret = args.code.or(args.secret).context("`--code` or `--secret` is required")?;
-    let secret = prompt::secret(&secret)?.to_string();
-    let name = args.name.map_or_else(host_name, Ok)?;
+    let secret = prompt::secret(&secret)?;
     let dir = state_dir(args.state, &args.profile.name)?;
-    let options =
-        enrol::Options { web: args.web.context("`--web` is required")?, secret, kind, name, state_dir: dir.clone() };
-    let state = enrol::enrol(options).await?;
+    let state = enrol_at(args.web, &secret, kind, args.name, &dir).await?;
     say_enrolled(&state, &dir, args.json)?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Enrols at `web` or, without it, at the first address in the join token that answers.
+pub async fn enrol_at(
+    web: Option<String>,
+    secret: &str,
+    kind: EnrolKind,
+    name: Option<String>,
+    dir: &Path,
+) -> anyhow::Result<State> {
+    let name = name.map_or_else(host_name, Ok)?;
+    let in_token = secret.split_once('@').and_then(|(_, rest)| rest.split_once('/')).map(|(addresses, _)| addresses);
+    let mut failure = anyhow::anyhow!("give `--web`, or the whole join token, which begins with `{kind}@`");
+    for web in web.as_deref().or(in_token).into_iter().flat_map(|addresses| addresses.split(',')) {
+        let (web, secret) = (web.to_owned(), secret.to_owned());
+        match enrol::enrol(enrol::Options { web, secret, kind, name: name.clone(), state_dir: dir.to_owned() }).await {
+            Err(error @ (enrol::Error::Web(_) | enrol::Error::Refused { status: 429.., .. })) => failure = error.into(),
+            result => return Ok(result?),
+        }
+    }
+    Err(failure)
 }
 
 /// Prints what was enrolled.

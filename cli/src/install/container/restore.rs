@@ -1,0 +1,58 @@
+//! `selvedge setup --foreground --restore`: fills an empty volume, and exits.
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::{Context as _, ensure};
+use selvedge_broker::node::{self, RestoreFrom, RestoreOptions};
+use selvedge_broker::web::backup::CONFIG;
+use selvedge_storage::DataDir;
+use serde_json::json;
+
+use super::setup::{CONNECTOR_JOINED, UNFINISHED};
+use super::volume::{self, Volume};
+use crate::command::backup::recovery::unpack;
+use crate::command::keys::Kind;
+use crate::command::restore::show_changes_to_repeat;
+use crate::install::setup::{Setup, save_context};
+use crate::output;
+
+pub(super) async fn restore(file: &Path, key: &Path, args: &Setup, volume: &Volume) -> anyhow::Result<ExitCode> {
+    let data_dir = volume.state(Kind::Broker);
+    ensure!(
+        volume.role().is_none() || DataDir::is_unfinished(&data_dir),
+        "this volume has a broker already: restore into an empty one, and pass the old `broker` directory as \
+         `--revocations`"
+    );
+    let (_unpacked_dir, backup) = unpack(file, key)?;
+    let saved = volume::read_settings(&backup.dir.join(CONFIG))?;
+    // Enough for the restore: the next start writes the whole configuration.
+    let mut settings = json!({ "data_dir": data_dir, "listen": "0.0.0.0:443" });
+    for field in ["name", "host", "region"] {
+        settings[field] = saved[field].clone();
+    }
+    volume.configure(Kind::Broker, settings)?;
+    let config = super::broker::load(volume)?;
+    volume::remove(&volume.path(UNFINISHED))?;
+    // A new token would let the connector escape its quarantine.
+    volume::write(&volume.path(CONNECTOR_JOINED), "")?;
+    let written = output::moment(backup.manifest.time_ms);
+    let options =
+        RestoreOptions { from: RestoreFrom::Backup(backup), issuer: None, revocations: args.revocations.clone() };
+    let target = config.clone();
+    let restored = tokio::task::spawn_blocking(move || node::restore(&target, &options)).await??;
+    let pin = node::pin(&config)?.context("the cluster has not been restored")?;
+    save_context(&config, pin, &restored.owner_token)?;
+    output::line(format_args!("restored the backup of {written}; the cluster's fingerprint is {pin}"))?;
+    show_changes_to_repeat(&restored)?;
+    output::line(format_args!(
+        "\nEarlier tokens and sign-ins are revoked, and every user and machine is quarantined. Next:\n\
+         1. Start the container as `{}`. Its settings come from its variables, not from the backup.\n\
+         2. In the container, set up the owner's account again:\nselvedge user reset {} --owner\n\
+         3. Repeat every change since the backup that took access away: users, machines, groups and policies.\n\
+         4. Let the others back in:\nselvedge cluster release --everything {}\n\
+         5. Remove the recovery key from this machine.",
+        config.host, args.owner, restored.cluster_id
+    ))?;
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,102 @@
+# Follows docs/how-to/run-with-compose.md.
+# shellcheck shell=bash
+
+page() { from_page docs/how-to/run-with-compose.md "$1"; }
+admin() { (cd "${scratch:?}" && docker compose exec broker selvedge "$@"); }
+new_token() { admin "$@" | grep -o '[a-z]*@[^ ]*/svj1[^ ]*' | sed -n 1p; }
+reaches_wiki() { eventually says 'hello from the wiki' outside curl -sS --max-time 10 127.0.0.1:8081; }
+
+# machine NAME VARIABLE...: continues in a directory of its own, with these lines in .env.
+machine() {
+  cp -r "${root:?}/deploy/compose" "$scratch/$1"
+  cd "$scratch/$1" || exit
+  printf '%s\n' "${@:2}" >.env
+}
+
+step "Compose accepts every file"
+for file in compose broker connector gateway portal workload; do
+  SELVEDGE_NAME=a.example SELVEDGE_JOIN_HOST=b.example docker compose -f $file.yaml config --quiet
+done
+
+step "a cluster starts on empty volumes, and a user reaches the wiki"
+start_cluster
+says 'https://access.example.com/' page 'user create owner'
+eventually outside curl -fsS https://access.example.com/console
+says 'matches no key' admin container remove-key <<<'a damaged copy'
+page remove-key
+[[ -s root.key && ! -e engine/selvedge_broker/root.key ]] || fail "the root key was not moved"
+page 'app create' >/dev/null
+new_token code create --user ann@example.com | outside selvedge client enrol --code -
+outside selvedge client connect wiki.internal:8080 --listen 8081 &>client.log &
+reaches_wiki
+admin config check
+admin ca status --local >/dev/null
+admin cluster recover-owner >/dev/null
+
+step "the same command restarts it, with changed variables"
+docker compose kill
+echo SELVEDGE_SETUP_REGION=frankfurt >>.env
+docker compose up -d --wait
+eventually says frankfurt admin broker list
+reaches_wiki
+
+step "a backup is restored on empty volumes"
+page 'backup create'
+mkdir restore
+backups=(backups/*.backup)
+cp "${backups[-1]}" restore/last.backup
+cp recovery.key restore
+docker compose down -v
+page --restore >restore.log
+admin cluster release --everything "$(sed -n 's/.*--everything //p' restore.log)"
+echo "SELVEDGE_JOIN_TOKEN=$(new_token connector create server --replace)" >>.env
+docker compose up -d --wait
+reaches_wiki
+
+step "a revoked connector gets no new token"
+admin connector revoke server
+docker compose restart
+docker compose up -d --wait broker
+[[ ! -e engine/selvedge_connector-token/token ]] || fail "the broker offered another token"
+
+step "a connector elsewhere waits for the broker, and needs its token only once"
+token="$(new_token connector create)"
+docker compose stop broker
+machine office "SELVEDGE_JOIN_TOKEN=$token" SELVEDGE_JOIN_ALLOW=10.99.0.0/24
+docker compose -f connector.yaml up -d
+eventually says retrying docker compose -f connector.yaml logs
+docker compose -f connector.yaml stop
+(cd .. && docker compose up -d broker)
+rm .env
+page 'connector.yaml up'
+sed -i /TOKEN/d .env
+docker compose -f connector.yaml up -d --wait
+reaches_wiki
+new_token connector create | selvedge connector enrol --secret - --state by-hand
+
+step "a workload, a gateway and a second broker join"
+machine job "SELVEDGE_JOIN_TOKEN=$(new_token workload create job)"
+admin apply -f - <<<'{kind: Policy, name: job, allow: {workloads: [job], segments: [wiki.internal]}}'
+docker compose -f workload.yaml up -d --wait
+eventually says 'hello from the wiki' nsenter --net=/run/netns/selvedge-workload-workload unshare --mount sh -c \
+  'mount --bind ../engine/selvedge-workload-workload/resolv.conf /etc/resolv.conf && curl -sS --max-time 10 wiki.internal:8080'
+eventually says job admin audit query --since 10m --kind session.open
+
+admin apply -f - <<<'{kind: Site, name: lab}'
+outside ip link add lab up type bridge
+outside ip address add 10.30.0.1/24 dev lab
+new_token gateway create >gateway.token
+SELVEDGE_VOLUME="$PWD/gateway" SELVEDGE_JOIN_TOKEN_FILE=gateway.token SELVEDGE_JOIN_INTERFACE=lab \
+  outside selvedge join --foreground &>gateway.log &
+SELVEDGE_VOLUME="$PWD/gateway" eventually outside selvedge container ready
+
+machine iad "SELVEDGE_JOIN_TOKEN=$(new_token key create --kind broker)" SELVEDGE_JOIN_HOST=iad.example.com SELVEDGE_JOIN_PORT=4443
+docker compose -f broker.yaml up -d --wait
+sed -i /TOKEN/d .env
+docker compose -f broker.yaml up -d --wait
+says iad admin broker list
+
+step "no log contains a credential"
+if grep -E "sv[ti]_|svj?1\.|PRIVATE KEY|$(cut -d : -f 4 "$scratch/recovery.key")" "$scratch"/engine/*/log; then
+  fail "a credential was logged"
+fi
