@@ -3,7 +3,10 @@
 //!
 //! **Source** RFC 8555, also for DNS-01 and external account binding; RFC 8737 (TLS-ALPN-01).
 
+mod account;
 mod client;
+mod deferral;
+mod renewal;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,15 +14,17 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use instant_acme::{
-    AuthorizationStatus, ChallengeType, ExternalAccountKey, Identifier, NewAccount, NewOrder, OrderStatus, RetryPolicy,
-};
+use instant_acme::{ChallengeType, ExternalAccountKey, OrderStatus, RetryPolicy};
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::PrivatePkcs8KeyDer;
 use selvedge_proto::text_file;
 use selvedge_proto::tls::{self, Identity};
 use selvedge_types::Backoff;
 use serde::Deserialize;
+
+pub use account::Account;
+pub use deferral::Deferral;
+pub use renewal::Renewal;
 
 /// The protocol with which an authority asks for the answer to its challenge.
 pub const CHALLENGE_ALPN: &[u8] = b"acme-tls/1";
@@ -28,7 +33,7 @@ pub const ORDER_TIMEOUT: Duration = Duration::from_secs(90);
 /// The waits after failed orders: authorities allow few failures an hour.
 pub const RETRY: Backoff = Backoff::new(Duration::from_secs(120), Duration::from_secs(2 * 3_600));
 
-/// Why there is no certificate. Callers can only report it and try again.
+/// Why there is no certificate. Callers report it and try again, but not before its [`Deferral`] ends.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// The table `acme` of a configuration.
@@ -84,42 +89,6 @@ pub fn lets_encrypt() -> String {
     instant_acme::LetsEncrypt::Production.url().to_owned()
 }
 
-/// An account at an authority.
-pub struct Account(instant_acme::Account);
-
-impl Account {
-    /// Registers a new account, and returns what [`Account::load`] needs. That is a secret.
-    pub async fn create(settings: &Settings) -> Result<(Self, Vec<u8>), Failure> {
-        let contact = settings.contact.as_ref().map(|to| format!("mailto:{}", to.trim_start_matches("mailto:")));
-        let contact = Vec::from_iter(contact.as_deref());
-        let terms_of_service_agreed = settings.agree_to_terms;
-        let new = NewAccount { contact: &contact, terms_of_service_agreed, only_return_existing: false };
-        let external = settings.external_account()?;
-        let (account, credentials) =
-            builder(settings)?.create(&new, settings.directory.clone(), external.as_ref()).await?;
-        Ok((Self(account), serde_json::to_vec(&credentials)?))
-    }
-
-    /// Continues with an account that [`Account::create`] made.
-    pub async fn load(settings: &Settings, stored: &[u8]) -> Result<Self, Failure> {
-        Ok(Self(builder(settings)?.from_credentials(serde_json::from_slice(stored)?).await?))
-    }
-
-    /// Begins an order.
-    pub async fn order(&self, hostname: &str, proof: Proof) -> Result<Order, Failure> {
-        let mut order = self.0.new_order(&NewOrder::new(&[Identifier::Dns(hostname.to_owned())])).await?;
-        let mut authorizations = order.authorizations();
-        let mut authorization =
-            authorizations.next().await.ok_or("the CA returned an ACME order without an authorisation")??;
-        let mut challenge = None;
-        if authorization.status == AuthorizationStatus::Pending {
-            let offered = authorization.challenge(proof.kind()).ok_or(proof.not_offered())?;
-            challenge = Some(offered.key_authorization().digest().as_ref().to_vec());
-        }
-        Ok(Order { order, proof, challenge })
-    }
-}
-
 /// How the authority checks a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Proof {
@@ -143,10 +112,6 @@ impl Proof {
             Self::Dns => "the CA does not offer the `dns-01` challenge",
         }
     }
-}
-
-fn builder(settings: &Settings) -> Result<instant_acme::AccountBuilder, Failure> {
-    Ok(instant_acme::Account::builder_with_http(Box::new(client::Client::new(settings)?)))
 }
 
 /// An order that is under way.

@@ -1,21 +1,20 @@
 //! Certificates from an ACME authority, one for each wildcard and each other host name, proven on the group's port or in DNS.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use selvedge_acme::{Account, Failure, ORDER_TIMEOUT, Order, Proof, RETRY, Settings, answer, record};
+use selvedge_acme::{
+    Account, Deferral, Failure, ORDER_TIMEOUT, Order, Proof, RETRY, Renewal, Settings, answer, record,
+};
 use selvedge_link::clock::unix_ms;
-use selvedge_proto::identity::sha256;
-use selvedge_proto::private_file;
+use selvedge_proto::cause::describe;
 use selvedge_proto::tls::Identity;
 use selvedge_types::Backoff;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
+use super::acme_store::{ALL_NAMES, Store, Stored, Wait};
 use super::certificates::wildcard_of;
 use super::site::Site;
 use super::{Portal, challenges, dns_hook};
@@ -25,6 +24,8 @@ use crate::metric_names::PORTAL_ORDERS;
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 /// How often to parse every certificate while the settings stay the same.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// How often to read the store while another portal orders, or while the store is unavailable.
+const STORE_INTERVAL: Duration = Duration::from_secs(2);
 /// What sharing a challenge adds to the time of an order.
 const SHARING: Duration = Duration::from_secs(10);
 
@@ -32,94 +33,179 @@ const SHARING: Duration = Duration::from_secs(10);
 pub(super) async fn keep(portal: Arc<Portal>) {
     let config = portal.config.load_full();
     let Some(acme) = &config.acme else { return };
-    // What a staging authority has issued must not stay in use after a switch to the real one.
-    let dir = config.state.join(format!("acme-{}", hex::encode(&sha256(acme.directory.as_bytes())[..4])));
-    let certificates = &portal.certificates;
-    let mut failed = BTreeMap::<String, (Instant, Backoff)>::new();
+    let store = Store::new(&config.state, config.acme_secret.clone(), &acme.directory);
+    let mut orders =
+        Orders { portal: &portal, acme, store: &store, failed: BTreeMap::new(), renewals: BTreeMap::new() };
     let mut checked: Option<(Arc<Site>, Instant)> = None;
+    let mut store_error = None;
     loop {
         sleep(LOOK_INTERVAL).await;
         let Some(site) = portal.site.load_full() else { continue };
-        if checked.as_ref().is_some_and(|(same, at)| Arc::ptr_eq(same, &site) && at.elapsed() < CHECK_INTERVAL) {
+        if checked.as_ref().is_some_and(|(same, until)| Arc::ptr_eq(same, &site) && Instant::now() < *until) {
             continue;
         }
-        checked = Some((site.clone(), Instant::now()));
-        let ordered_as =
-            |name: &str| wildcard_of(name).filter(|it| acme.wildcards.contains(it)).unwrap_or_else(|| name.to_owned());
-        // Certificates for single names serve until their wildcard is there.
-        let known: BTreeSet<String> = site.hostnames().flat_map(|name| [name.to_owned(), ordered_as(name)]).collect();
-        certificates.issued.write().retain(|name, _| known.contains(name));
-        let wanted: BTreeSet<String> =
-            site.hostnames().filter(|name| !certificates.lasts_in_files(name)).map(ordered_as).collect();
-        certificates.order_errors.write().retain(|name, _| wanted.contains(name));
-        // The start page first: nobody can sign in without it.
-        let mut hostnames: Vec<&str> = wanted.iter().map(String::as_str).collect();
-        hostnames.sort_by_key(|name| *name != ordered_as(site.hostname()));
-        let unseen = |name: &&String| !certificates.issued.read().contains_key(*name) && !failed.contains_key(*name);
-        for hostname in known.iter().filter(unseen) {
-            let path = file_of(&dir, hostname);
-            if let Ok(Ok(stored)) = spawn_blocking(move || Identity::load(&path)).await {
-                certificates.issued.write().insert(hostname.clone(), stored);
+        let outcome =
+            orders.check(&site).await.map_err(|error| format!("cannot use ACME storage: {}", describe(&*error)));
+        if let Err(error) = &outcome {
+            if store_error.as_ref() != Some(error) {
+                warn!(%error, "cannot order certificates; retrying");
+            }
+            for hostname in site.hostnames() {
+                orders.report(&orders.ordered_as(hostname), Wait { until_ms: unix_ms(), error: error.clone() });
             }
         }
-        for hostname in hostnames {
-            let last = failed.get(hostname).copied();
-            let is_good = certificates.issued.read().get(hostname).is_some_and(|own| !is_due(own));
-            if is_good || last.is_some_and(|(until, _)| Instant::now() < until) {
-                continue;
-            }
-            let ordered = obtain(&portal, acme, &dir, hostname).await;
-            metrics::counter!(PORTAL_ORDERS, "outcome" => if ordered.is_ok() { "issued" } else { "failed" })
-                .increment(1);
-            match ordered {
-                Ok(()) => {
-                    info!(hostname, "obtained a certificate");
-                    failed.remove(hostname);
-                    certificates.order_errors.write().remove(hostname);
-                }
-                Err(error) => {
-                    let mut backoff = last.map_or(RETRY, |(_, backoff)| backoff);
-                    let wait = backoff.fail();
-                    let error = selvedge_proto::cause::describe(&*error);
-                    certificates.order_errors.write().insert(hostname.to_owned(), error.clone());
-                    warn!(hostname, error, retry_in_s = wait.as_secs(), "cannot obtain a certificate");
-                    failed.insert(hostname.to_owned(), (Instant::now() + wait, backoff));
-                }
-            }
-        }
+        checked = Some((site, Instant::now() + *outcome.as_ref().unwrap_or(&STORE_INTERVAL)));
+        store_error = outcome.err();
     }
 }
 
-fn file_of(dir: &Path, hostname: &str) -> PathBuf {
-    dir.join(format!("{}.pem", hostname.replace('*', "_")))
+struct Orders<'a> {
+    portal: &'a Portal,
+    acme: &'a Settings,
+    store: &'a Store,
+    /// When to retry a name. Unlike the authority's waits, these end with a restart.
+    failed: BTreeMap<String, (Instant, Backoff)>,
+    renewals: BTreeMap<String, Renewal>,
 }
 
-fn is_due(identity: &Identity) -> bool {
-    selvedge_acme::is_due(identity, unix_ms())
-}
-
-/// Orders a certificate, puts it into use and stores it.
-async fn obtain(portal: &Portal, acme: &Settings, dir: &Path, hostname: &str) -> Result<(), Failure> {
-    let certificates = &portal.certificates;
-    let proof = if acme.dns_hook.is_empty() { Proof::Tls } else { Proof::Dns };
-    let order = in_time(async { account(acme, dir).await?.order(hostname, proof).await }).await?;
-    let identity = match order.challenge.clone() {
-        None => in_time(order.finish()).await?,
-        Some(digest) => {
-            let proven = match proof {
-                Proof::Tls => prove_on_port(portal, hostname, &digest, order).await,
-                Proof::Dns => prove_in_dns(portal, &acme.dns_hook, hostname, &digest, order).await,
-            };
-            *certificates.challenge.write() = None;
-            challenges::withdraw(portal).await;
-            proven?
+impl Orders<'_> {
+    /// Orders the certificates that are due, and returns the time until the next check. Fails only if the store does.
+    async fn check(&mut self, site: &Site) -> Result<Duration, Failure> {
+        let (portal, store) = (self.portal, self.store);
+        let mut stored = self.load(site).await?;
+        let wanted = self.wanted(site);
+        portal.certificates.order_errors.write().retain(|name, _| wanted.contains(name));
+        self.renewals.retain(|name, _| wanted.contains(name));
+        for hostname in &wanted {
+            self.refresh_renewal(hostname, &stored).await;
+            if self.should_order(hostname, &stored) {
+                let locked = store.locked(portal.client.id(), self.order_if_due(site, hostname)).await?;
+                let Some(after) = locked else { return Ok(STORE_INTERVAL) };
+                stored = after?;
+            }
         }
-    };
-    certificates.issued.write().insert(hostname.to_owned(), identity.clone());
-    let path = file_of(dir, hostname);
-    spawn_blocking(move || identity.save(&path)).await??;
-    let is_usable = certificates.issued.read().get(hostname).is_some_and(|own| !is_due(own));
-    if is_usable { Ok(()) } else { Err("the new certificate is already due for renewal: check the clock".into()) }
+        Ok(CHECK_INTERVAL)
+    }
+
+    /// Reads the store, and puts its certificates into use.
+    async fn load(&self, site: &Site) -> Result<Stored, Failure> {
+        let stored = self.store.read().await?;
+        // Certificates for single names serve until their wildcard is there.
+        let known: BTreeSet<String> =
+            site.hostnames().flat_map(|name| [name.to_owned(), self.ordered_as(name)]).collect();
+        let found = Vec::from_iter(known.iter().filter_map(|name| Some((name.clone(), stored.certificate(name)?))));
+        let mut issued = self.portal.certificates.issued.write();
+        issued.retain(|name, _| known.contains(name));
+        issued.extend(found);
+        Ok(stored)
+    }
+
+    /// The names that need ACME. The start page comes first: nobody can sign in without it.
+    fn wanted(&self, site: &Site) -> Vec<String> {
+        let uncovered = site.hostnames().filter(|name| !self.portal.certificates.lasts_in_files(name));
+        let mut wanted = Vec::from_iter(BTreeSet::from_iter(uncovered.map(|name| self.ordered_as(name))));
+        wanted.sort_by_key(|name| *name != self.ordered_as(site.hostname()));
+        wanted
+    }
+
+    fn ordered_as(&self, name: &str) -> String {
+        wildcard_of(name).filter(|it| self.acme.wildcards.contains(it)).unwrap_or_else(|| name.to_owned())
+    }
+
+    async fn refresh_renewal(&mut self, hostname: &str, stored: &Stored) {
+        let renewal = self.renewals.entry(hostname.to_owned()).or_default();
+        if stored.wait(ALL_NAMES, unix_ms()).is_none()
+            && let Some(identity) = stored.certificate(hostname)
+            && let Err(error) = renewal.refresh(self.acme, &identity).await
+        {
+            info!(hostname, %error, "cannot ask the CA when to renew the certificate");
+        }
+    }
+
+    /// Also updates what `health` says about the name, which another portal may have ordered.
+    fn should_order(&mut self, hostname: &str, stored: &Stored) -> bool {
+        let current = stored.certificate(hostname).zip(self.renewals.get(hostname));
+        if current.is_some_and(|(identity, renewal)| !renewal.is_due(&identity, unix_ms())) {
+            self.clear_failures(hostname);
+            return false;
+        }
+        if let Some(wait) = stored.wait(hostname, unix_ms()) {
+            self.report(hostname, wait);
+            return false;
+        }
+        self.failed.get(hostname).is_none_or(|(until, _)| *until <= Instant::now())
+    }
+
+    /// Checks again, now under the lock. Returns what is stored afterwards.
+    async fn order_if_due(&mut self, site: &Site, hostname: &str) -> Result<Stored, Failure> {
+        let stored = self.load(site).await?;
+        if !self.should_order(hostname, &stored) {
+            return Ok(stored);
+        }
+        let (ordered, scope) = match in_time(Account::open(self.acme, stored.account())).await {
+            Ok(account) => (self.obtain(&account, hostname, stored.certificate(hostname)).await, hostname),
+            Err(error) => (Err(error), ALL_NAMES),
+        };
+        metrics::counter!(PORTAL_ORDERS, "outcome" => if ordered.is_ok() { "issued" } else { "failed" }).increment(1);
+        match ordered {
+            Ok(()) => {
+                info!(hostname, "obtained a certificate");
+                self.clear_failures(hostname);
+            }
+            Err(failure) => self.record_failure(hostname, scope, failure).await,
+        }
+        self.load(site).await
+    }
+
+    /// Orders a certificate, stores it and puts it into use.
+    async fn obtain(&self, account: &Account, hostname: &str, replaced: Option<Identity>) -> Result<(), Failure> {
+        let (portal, acme) = (self.portal, self.acme);
+        if let Some(credentials) = &account.new_credentials {
+            self.store.put_account(credentials).await;
+        }
+        let proof = if acme.dns_hook.is_empty() { Proof::Tls } else { Proof::Dns };
+        let order = in_time(account.order(hostname, proof, replaced.as_ref())).await?;
+        let identity = match order.challenge.clone() {
+            None => in_time(order.finish()).await?,
+            Some(digest) => {
+                let proven = match proof {
+                    Proof::Tls => prove_on_port(portal, hostname, &digest, order).await,
+                    Proof::Dns => prove_in_dns(portal, &acme.dns_hook, hostname, &digest, order).await,
+                };
+                *portal.certificates.challenge.write() = None;
+                challenges::withdraw(portal).await;
+                proven?
+            }
+        };
+        self.store.put_certificate(hostname, &identity).await;
+        let is_due = selvedge_acme::is_due(&identity, unix_ms());
+        portal.certificates.issued.write().insert(hostname.to_owned(), identity);
+        if is_due { Err("the new certificate is already due for renewal: check the clock".into()) } else { Ok(()) }
+    }
+
+    /// `scope` is the name to which a rate limit applies, or [`ALL_NAMES`].
+    async fn record_failure(&mut self, hostname: &str, scope: &str, failure: Failure) {
+        let error = describe(&*failure);
+        let lasting = |wait: Duration| Wait { until_ms: unix_ms() + wait.as_millis() as u64, error: error.clone() };
+        let mut backoff = self.failed.get(hostname).map_or(RETRY, |(_, backoff)| *backoff);
+        let mut wait = backoff.fail();
+        self.failed.insert(hostname.to_owned(), (Instant::now() + wait, backoff));
+        if let Some(deferral) = Deferral::of(&failure) {
+            self.store.put_wait(if deferral.is_outage() { ALL_NAMES } else { scope }, &lasting(deferral.wait)).await;
+            wait = wait.max(deferral.wait);
+        }
+        warn!(hostname, error, retry_in_s = wait.as_secs(), "cannot obtain a certificate");
+        self.report(hostname, lasting(wait));
+    }
+
+    fn clear_failures(&mut self, hostname: &str) {
+        self.failed.remove(hostname);
+        self.portal.certificates.order_errors.write().remove(hostname);
+    }
+
+    fn report(&self, hostname: &str, wait: Wait) {
+        self.portal.certificates.order_errors.write().insert(hostname.to_owned(), wait);
+    }
 }
 
 async fn prove_on_port(portal: &Portal, hostname: &str, digest: &[u8], order: Order) -> Result<Identity, Failure> {
@@ -149,17 +235,4 @@ async fn prove_in_dns(
 
 async fn in_time<T>(step: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     timeout(ORDER_TIMEOUT, step).await.map_err(|_| "timed out waiting for the certificate authority (CA)")?
-}
-
-/// The stored account, or a new one.
-async fn account(acme: &Settings, dir: &Path) -> Result<Account, Failure> {
-    let path = dir.join("account.json");
-    match tokio::fs::read(&path).await {
-        Ok(stored) => return Account::load(acme, &stored).await,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => tokio::fs::create_dir_all(dir).await?,
-        Err(error) => return Err(error.into()),
-    }
-    let (account, stored) = Account::create(acme).await?;
-    spawn_blocking(move || private_file::replace(&path, &stored)).await??;
-    Ok(account)
 }

@@ -18,6 +18,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
+use super::acme_store::Wait;
 use super::config::CertificateFiles;
 use super::{Config, Portal};
 use crate::metric_names::{PORTAL_CERTIFICATE_LEFT, PORTAL_UNCERTIFIED};
@@ -27,6 +28,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const DAY_MS: u64 = 86_400_000;
 /// `health` warns this long before a certificate expires, or in the last sixth of its life if that is shorter.
 const WARNING_MS: u64 = 14 * DAY_MS;
+/// The time that a load balancer gets to notice a ready portal before an order.
+const BALANCER_MS: u64 = 180_000;
 
 #[derive(Default)]
 pub(super) struct Certificates {
@@ -38,8 +41,8 @@ pub(super) struct Certificates {
     pub(super) challenge: RwLock<Option<(String, Arc<CertifiedKey>)>>,
     /// The same for every portal of the group.
     shared: RwLock<Vec<(Challenge, Arc<CertifiedKey>)>>,
-    /// Why the last order for a name failed.
-    pub(super) order_errors: RwLock<BTreeMap<String, String>>,
+    /// Why the last order for a name failed, and when the next one may begin.
+    pub(super) order_errors: RwLock<BTreeMap<String, Wait>>,
 }
 
 impl Certificates {
@@ -90,6 +93,15 @@ impl Certificates {
         self.of(hostname).is_some_and(|identity| is_valid(&identity))
     }
 
+    /// Returns true if the start page has a certificate, or an authority must soon get through a load balancer to issue one.
+    /// In Kubernetes, the Service lets the authority reach pods that are not ready.
+    pub(super) fn is_ready(&self, config: &Config, start_page: &str) -> bool {
+        let needs_balancer =
+            config.acme_secret.is_none() && config.acme.as_ref().is_some_and(|it| it.dns_hook.is_empty());
+        let is_soon = self.order_errors.read().get(start_page).is_none_or(|it| it.until_ms <= unix_ms() + BALANCER_MS);
+        is_behind_tls_proxy(config) || self.covers(start_page) || (needs_balancer && is_soon)
+    }
+
     /// Files come first, but one that is about to expire, or is not valid, hides no better certificate.
     fn of(&self, hostname: &str) -> Option<Identity> {
         let issued = || {
@@ -125,6 +137,11 @@ impl fmt::Debug for Certificates {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Certificates")
     }
+}
+
+/// Returns true if browsers get their certificates from a proxy.
+fn is_behind_tls_proxy(config: &Config) -> bool {
+    !config.forwarded_for_from.is_empty()
 }
 
 fn read(files: &CertificateFiles) -> Result<Identity, String> {
@@ -215,12 +232,14 @@ fn trouble(portal: &Portal, lacking: &[String]) -> Option<String> {
     };
     let errors = certificates.order_errors.read();
     let error = errors.get(hostname).or_else(|| errors.get(&wildcard_of(hostname)?));
-    Some(format!("`{hostname}` {what}{}", error.map(|error| format!(": {error}")).unwrap_or_default()))
+    Some(format!("`{hostname}` {what}{}", error.map(|wait| format!(": {}", wait.error)).unwrap_or_default()))
 }
 
 /// The host names without a valid certificate. Also sets the metrics.
 fn lacking(portal: &Portal) -> Vec<String> {
-    let Some(site) = portal.site.load_full() else { return Vec::new() };
+    let Some(site) = portal.site.load_full().filter(|_| !is_behind_tls_proxy(&portal.config.load())) else {
+        return Vec::new();
+    };
     let end_ms = |hostname| Some(portal.certificates.of(hostname)?.validity_ms().ok()?.1);
     let (ends_ms, now_ms): (Vec<_>, _) = (site.hostnames().map(|name| (name, end_ms(name))).collect(), unix_ms());
     if let Some(first_ms) = ends_ms.iter().filter_map(|(_, end_ms)| *end_ms).min() {

@@ -23,8 +23,7 @@ impl Role for Portal {
     fn trouble(&self) -> Option<String> {
         let waiting = || match self.ready_site() {
             None => Some("waiting for settings from a broker".to_owned()),
-            // An ACME authority must be able to get here first.
-            Some(site) if self.config.load().acme.is_some() || self.certificates.covers(site.hostname()) => None,
+            Some(site) if self.certificates.is_ready(&self.config.load(), site.hostname()) => None,
             Some(_) => Some("the start page has no valid certificate".to_owned()),
         };
         self.client.has_stream().err().map(|error| error.to_string()).or_else(waiting)
@@ -44,6 +43,7 @@ impl Role for Portal {
         fixed.keep("listen_http", &mut new.listen_http, &old.listen_http);
         fixed.keep("health", &mut new.health, &old.health);
         fixed.keep("proxy_protocol_from", &mut new.proxy_protocol_from, &old.proxy_protocol_from);
+        fixed.keep("acme_secret", &mut new.acme_secret, &old.acme_secret);
         fixed.keep("via", &mut new.via, &old.via);
         let trust = Trust::load(&new)?;
         self.certificates.replace_files(&new)?;

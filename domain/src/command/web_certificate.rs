@@ -9,7 +9,7 @@ pub struct OrderCertificate {
     #[prost(string, tag = "1")]
     pub name: String,
     /// How far the order is.
-    #[prost(oneof = "OrderStep", tags = "2, 3, 4, 5")]
+    #[prost(oneof = "OrderStep", tags = "2, 3, 4, 5, 7")]
     pub step: Option<OrderStep>,
     /// Secret fields to store with it.
     #[prost(message, repeated, tag = "6")]
@@ -31,4 +31,27 @@ pub enum OrderStep {
     /// Why the order failed. The reservation stays, so that other brokers do not try at once.
     #[prost(string, tag = "5")]
     Failed(String),
+    /// The order failed, and the authority has asked for a wait.
+    #[prost(message, tag = "7")]
+    Deferred(OrderDeferral),
+}
+
+/// An authority's `Retry-After`.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct OrderDeferral {
+    /// The authority's directory URL.
+    #[prost(string, tag = "1")]
+    pub authority: String,
+    /// How long no broker orders from it.
+    #[prost(uint64, tag = "2")]
+    pub wait_ms: u64,
+    /// Why the order failed.
+    #[prost(string, tag = "3")]
+    pub error: String,
+}
+
+impl OrderCertificate {
+    pub(super) fn needs_version_4(&self) -> bool {
+        matches!(self.step, Some(OrderStep::Deferred(_)))
+    }
 }

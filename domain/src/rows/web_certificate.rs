@@ -31,6 +31,12 @@ pub struct WebCertificate {
     /// When the certificate was issued.
     #[prost(uint64, tag = "8")]
     pub issued_ms: u64,
+    /// Directory URL of the authority that last asked for a wait.
+    #[prost(string, tag = "9")]
+    pub deferred_by: String,
+    /// When that wait ends.
+    #[prost(uint64, tag = "10")]
+    pub deferred_until_ms: u64,
 }
 
 by_id!(WebCertificate, Table::WebCertificate, |r| vec![IndexKey::name(&r.name)]);
@@ -40,4 +46,9 @@ impl WebCertificate {
     pub const IDENTITY: &'static str = "identity";
     /// The secret field with the ACME account.
     pub const ACCOUNT: &'static str = "account";
+
+    /// Returns true while the authority with this directory URL must not be asked.
+    pub fn is_deferred(&self, authority: &str, now_ms: u64) -> bool {
+        self.deferred_by == authority && now_ms < self.deferred_until_ms
+    }
 }

@@ -10,7 +10,7 @@ use selvedge_domain::policy::CAUTIOUS_SINCE;
 
 use super::health::certificate_ends;
 use crate::Context;
-use crate::server::acme::is_wanted;
+use crate::server::acme::{is_deferred, is_wanted};
 
 /// Time left on the certificate that needs attention.
 const LEFT_MS_MIN: u64 = 7 * 24 * 3_600_000;
@@ -45,7 +45,14 @@ pub(super) fn findings(context: &Context, broker: &str, now_ms: u64) -> Option<F
     let CertificateView { name, source, ends_ms, error } = view(context);
     if let Some(error) = error {
         let message = format!("cannot obtain a certificate for `{name}`: {error}");
-        let next = "fix the cause, then restart a broker to retry immediately; or set `web.certificate` and `web.key`";
+        let next = match context.site.acme.as_ref().is_some_and(|settings| is_deferred(context, settings)) {
+            true => {
+                "wait: brokers retry at that time; or change `acme.directory`, or set `web.certificate` and `web.key`"
+            }
+            false => {
+                "fix the cause, then restart a broker to retry immediately; or set `web.certificate` and `web.key`"
+            }
+        };
         return Some(Finding::new("acme_failed", name, message, next));
     }
     let next = match source.as_str() {

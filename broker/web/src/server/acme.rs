@@ -5,13 +5,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::ArcSwapOption;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use selvedge_acme::{Account, CHALLENGE_ALPN, Failure, ORDER_TIMEOUT, RETRY, Settings};
+use selvedge_acme::{Account, CHALLENGE_ALPN, Deferral, Failure, ORDER_TIMEOUT, Proof, RETRY, Renewal, Settings};
 use selvedge_broker_core::secrets::Field;
 use selvedge_cluster::{Cluster, Done};
-use selvedge_domain::command::{OrderCertificate, OrderStep, SealedField};
+use selvedge_domain::command::{OrderCertificate, OrderDeferral, OrderStep, SealedField};
 use selvedge_domain::rows::{Sealed, SecretScope, WebCertificate};
 use selvedge_domain::state::{IndexKey, Table};
 use selvedge_domain::{Asker, Body};
@@ -27,12 +27,15 @@ const RESERVE_MS: u64 = 120_000;
 const RESERVE_RETRY: Duration = Duration::from_secs(30);
 /// How long to wait until every broker has the challenge.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(10);
+/// Before this cluster version, only a reservation can make other brokers wait.
+const DEFERRALS_SINCE: u32 = 4;
 
 /// What the log has for the public name.
 pub(crate) struct Public {
     pub name: String,
     cluster: Cluster,
     issued: ArcSwapOption<Issued>,
+    renewal: ArcSwap<Renewal>,
 }
 
 struct Issued {
@@ -44,7 +47,12 @@ struct Issued {
 impl Public {
     pub fn new(cluster: Cluster, public_url: &str) -> Arc<Self> {
         let name = reqwest::Url::parse(public_url).ok().and_then(|url| url.host_str().map(str::to_owned));
-        Arc::new(Self { name: name.unwrap_or_default(), cluster, issued: ArcSwapOption::empty() })
+        Arc::new(Self {
+            name: name.unwrap_or_default(),
+            cluster,
+            issued: ArcSwapOption::empty(),
+            renewal: ArcSwap::default(),
+        })
     }
 
     pub fn row(&self) -> Option<WebCertificate> {
@@ -96,10 +104,16 @@ pub(super) async fn keep(context: Arc<Context>) {
     let mut not_before = Instant::now();
     // Once for each start: brokers with different settings must not take turns for ever.
     let mut may_change_authority = true;
+    // Credentials that the authority has accepted, but that are not in the log yet.
+    let mut unsaved = None;
     loop {
         take_over(&context);
         let settings =
             context.site.acme.as_ref().filter(|_| Instant::now() >= not_before && !context.has_valid_files());
+        let settings = settings.filter(|settings| !is_deferred(&context, settings));
+        if let Some(settings) = settings {
+            refresh_renewal(&context, settings).await;
+        }
         if let Some(settings) = settings.filter(|settings| is_due(&context, settings, may_change_authority)) {
             let name = &context.public.name;
             if let Err(error) = step(&context, OrderStep::Reserve(RESERVE_MS), Vec::new()).await {
@@ -107,10 +121,11 @@ pub(super) async fn keep(context: Arc<Context>) {
                 not_before = Instant::now() + RESERVE_RETRY;
                 continue;
             }
-            let ordered = timeout(ORDER_TIMEOUT, order(&context, settings)).await;
+            let ordered = timeout(ORDER_TIMEOUT, order(&context, settings, &mut unsaved)).await;
             let ordered = ordered.unwrap_or_else(|_| Err("timed out".into()));
             let outcome = if ordered.is_ok() { "loaded" } else { "failed" };
             ::metrics::counter!(CERTIFICATE_LOADS_TOTAL, "source" => "acme", "outcome" => outcome).increment(1);
+            let wait = ordered.as_ref().err().and_then(Deferral::of).map(|deferral| deferral.wait);
             match ordered {
                 Ok(()) => {
                     tracing::info!(name, "obtained a certificate");
@@ -121,12 +136,12 @@ pub(super) async fn keep(context: Arc<Context>) {
                     let why = causes.map(ToString::to_string).collect::<Vec<_>>().join(": ");
                     tracing::warn!(name, error = why, "cannot obtain a certificate; retrying");
                     // If the log cannot be written either, `health` has a finding about that.
-                    let _ = step(&context, OrderStep::Failed(why), Vec::new()).await;
+                    let _ = record_failure(&context, settings, why, wait).await;
                 }
             }
             take_over(&context);
             if is_wanted(&context, may_change_authority.then_some(settings)) {
-                not_before = Instant::now() + backoff.fail();
+                not_before = Instant::now() + backoff.fail().max(wait.unwrap_or(Duration::ZERO));
             } else {
                 backoff = RETRY;
             }
@@ -148,6 +163,27 @@ fn take_over(context: &Context) {
     }
 }
 
+/// Returns true while the authority has asked the cluster to wait.
+pub(crate) fn is_deferred(context: &Context, settings: &Settings) -> bool {
+    context.public.row().is_some_and(|row| row.is_deferred(&settings.directory, context.cluster.now_ms()))
+}
+
+async fn refresh_renewal(context: &Context, settings: &Settings) {
+    let Some(issued) = issued_by(context, settings) else { return };
+    let mut renewal = Renewal::clone(&context.public.renewal.load_full());
+    if let Err(error) = renewal.refresh(settings, &issued.identity).await {
+        tracing::info!(name = context.public.name, %error, "cannot ask the CA when to renew the certificate");
+    }
+    context.public.renewal.store(Arc::new(renewal));
+    // Another broker may have renewed the certificate meanwhile.
+    take_over(context);
+}
+
+/// The valid certificate, if it is from the authority of `settings`.
+fn issued_by(context: &Context, settings: &Settings) -> Option<Arc<Issued>> {
+    context.public.row().filter(|row| row.authority == settings.directory).and(context.public.valid())
+}
+
 fn is_due(context: &Context, settings: &Settings, may_change_authority: bool) -> bool {
     let now_ms = context.cluster.now_ms();
     // A broker that is behind, or lacks the key, cannot tell whether there is a certificate.
@@ -155,14 +191,16 @@ fn is_due(context: &Context, settings: &Settings, may_change_authority: bool) ->
         return false;
     }
     let is_free = |row: WebCertificate| row.broker == context.cluster.node() || row.reserved_until_ms <= now_ms;
-    context.public.row().is_none_or(is_free) && is_wanted(context, may_change_authority.then_some(settings))
+    context.public.row().is_none_or(is_free)
+        && !is_deferred(context, settings)
+        && is_wanted(context, may_change_authority.then_some(settings))
 }
 
 /// Returns true if the certificate is missing, old, or not from the authority of `settings`. Rotating the keys of `web` brokers
 /// replaces it too: that is done when one of them can no longer be trusted.
 pub(crate) fn is_wanted(context: &Context, settings: Option<&Settings>) -> bool {
     let Some((row, issued)) = context.public.row().zip(context.public.valid()) else { return true };
-    selvedge_acme::is_due(&issued.identity, context.cluster.now_ms())
+    context.public.renewal.load().is_due(&issued.identity, context.cluster.now_ms())
         || settings.is_some_and(|settings| settings.directory != row.authority)
         || row.issued_ms < key_made_ms(context)
 }
@@ -171,8 +209,10 @@ fn key_made_ms(context: &Context) -> u64 {
     context.cluster.state().newest_key(SecretScope::Web as i32).map_or(0, |key| key.made_ms)
 }
 
-async fn order(context: &Context, settings: &Settings) -> Result<(), Failure> {
-    let order = account(context, settings).await?.order(&context.public.name, selvedge_acme::Proof::Tls).await?;
+async fn order(context: &Context, settings: &Settings, unsaved: &mut Option<String>) -> Result<(), Failure> {
+    let account = account(context, settings, unsaved).await?;
+    let replaced = issued_by(context, settings).map(|issued| issued.identity.clone());
+    let order = account.order(&context.public.name, Proof::Tls, replaced.as_ref()).await?;
     if let Some(digest) = &order.challenge {
         let done = step(context, OrderStep::Challenge(digest.clone()), Vec::new()).await?;
         // The authority may reach any broker.
@@ -186,17 +226,46 @@ async fn order(context: &Context, settings: &Settings) -> Result<(), Failure> {
     step(context, OrderStep::Issued(settings.directory.clone()), vec![sealed]).await.map(drop)
 }
 
-/// The stored account if it is one of this authority and the current keys, or else a new one.
-async fn account(context: &Context, settings: &Settings) -> Result<Account, Failure> {
-    let heading = format!("{} {}\n", settings.directory, key_made_ms(context));
-    let known = stored(context, WebCertificate::ACCOUNT).and_then(|row| open(context, WebCertificate::ACCOUNT, &row));
-    if let Some(credentials) = known.as_ref().and_then(|known| known.strip_prefix(heading.as_bytes())) {
-        return Account::load(settings, credentials).await;
+/// The stored account if it is one of this authority, or else a new one. Its key is replaced with that of `web` brokers.
+async fn account(context: &Context, settings: &Settings, unsaved: &mut Option<String>) -> Result<Account, Failure> {
+    save_account(context, unsaved).await?;
+    let authority = format!("{} ", settings.directory);
+    let heading = format!("{authority}{}", key_made_ms(context));
+    let text = stored(context, WebCertificate::ACCOUNT).and_then(|row| open(context, WebCertificate::ACCOUNT, &row));
+    let text = text.map(String::from_utf8).transpose()?.filter(|text| text.starts_with(&authority));
+    let (stored_heading, credentials) = text.as_deref().and_then(|text| text.split_once('\n')).unzip();
+    let mut account = Account::open(settings, credentials).await?;
+    if stored_heading != Some(heading.as_str()) {
+        account = account.replace_key(settings).await?;
     }
-    let (account, credentials) = Account::create(settings).await?;
-    let sealed = seal(context, WebCertificate::ACCOUNT, &[heading.as_bytes(), &credentials].concat())?;
-    step(context, OrderStep::Reserve(RESERVE_MS), vec![sealed]).await?;
+    *unsaved = account.new_credentials.take().map(|credentials| format!("{heading}\n{credentials}"));
+    save_account(context, unsaved).await?;
     Ok(account)
+}
+
+async fn save_account(context: &Context, unsaved: &mut Option<String>) -> Result<(), Failure> {
+    if let Some(text) = unsaved {
+        let sealed = seal(context, WebCertificate::ACCOUNT, text.as_bytes())?;
+        step(context, OrderStep::Reserve(RESERVE_MS), vec![sealed]).await?;
+    }
+    *unsaved = None;
+    Ok(())
+}
+
+async fn record_failure(
+    context: &Context,
+    settings: &Settings,
+    error: String,
+    wait: Option<Duration>,
+) -> Result<Done, Failure> {
+    if let Some(wait_ms) = wait.map(|wait| wait.as_millis() as u64) {
+        if context.cluster.state().version() >= DEFERRALS_SINCE {
+            let deferral = OrderDeferral { authority: settings.directory.clone(), wait_ms, error };
+            return step(context, OrderStep::Deferred(deferral), Vec::new()).await;
+        }
+        step(context, OrderStep::Reserve(wait_ms.max(RESERVE_MS)), Vec::new()).await?;
+    }
+    step(context, OrderStep::Failed(error), Vec::new()).await
 }
 
 async fn step(context: &Context, step: OrderStep, secrets: Vec<SealedField>) -> Result<Done, Failure> {
