@@ -35,6 +35,8 @@ pub struct ReceiverView {
     pub error_ms: Option<u64>,
     /// Records that the receiver rejected permanently since this broker started.
     pub rejected: u64,
+    /// Rejected records that are neither resent nor dismissed; null if unknown.
+    pub set_aside: Option<u64>,
 }
 
 /// Log receivers, as the responding broker sees them.
@@ -49,7 +51,7 @@ list!(ReceiverList, receivers, ReceiverView);
 /// Result of a test.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Tested {
-    /// True if the receiver acknowledged the records.
+    /// True if the receiver acknowledged the test records, and real ones are not failing.
     pub ok: bool,
     /// Name of the broker that sent them.
     pub broker: String,
@@ -57,9 +59,27 @@ pub struct Tested {
     pub kinds: Vec<String>,
     /// Why the test failed. Never contains the receiver's response.
     pub error: Option<String>,
+    /// Which real records the receiver lacks.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
-/// The receiver to test.
+/// Result of resending or dismissing one broker's rejected records.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct RejectedRecords {
+    /// Name of the broker.
+    pub broker: String,
+    /// Number of records that were resent or dismissed.
+    pub cleared: u64,
+    /// Number of records that are still set aside.
+    pub set_aside: u64,
+    /// True if resending continues in the background.
+    pub running: bool,
+    /// Why records are still set aside.
+    pub error: Option<String>,
+}
+
+/// The receiver to test, or whose rejected records to resend or dismiss.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TestRequest {

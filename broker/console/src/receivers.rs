@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use axum::http::StatusCode;
 use axum::response::Response;
-use selvedge_api::receivers::{ReceiverList, ReceiverView};
+use selvedge_api::receivers::{ReceiverList, ReceiverView, RejectedRecords, TestRequest};
 use selvedge_broker_web::ask::Refused;
 use selvedge_domain::Permission;
 use selvedge_domain::spec::Kind;
@@ -46,19 +47,34 @@ pub(super) async fn page(visitor: Visitor) -> Result<Response, Response> {
     Ok(listing::page(frame, None, tables))
 }
 
+/// Has every broker `resend` or `dismiss` its rejected records.
+pub(super) async fn clear(visitor: &Visitor, action: &str, name: String) -> Result<(), Refused> {
+    let path = format!("/api/v1/receivers/{action}");
+    let answers =
+        visitor.ask.send::<RejectedRecords>("POST", &path, &TestRequest { name }, crate::trials::TIMEOUT).await?;
+    let errors = answers.given.into_iter().filter_map(|(broker, result)| Some(format!("{broker}: {}", result.error?)));
+    let errors: Vec<String> =
+        errors.chain(answers.missing.iter().map(|broker| format!("no response from {broker}"))).collect();
+    if errors.is_empty() { Ok(()) } else { Err(Refused { status: StatusCode::BAD_GATEWAY, why: errors.join("; ") }) }
+}
+
 /// `views` has one entry for each broker, and is not empty.
 fn row(views: &[&ReceiverView], may_manage: bool) -> Row {
     let ReceiverView { name, address, protocol, format, tls, .. } = views[0];
-    let rejected = views.iter().map(|view| view.rejected as usize).sum();
+    let rejected: usize = views.iter().map(|view| view.set_aside.unwrap_or(view.rejected) as usize).sum();
     let failure = views.iter().find_map(|view| Some(format!("{}: {}", view.broker, plain(view.error.as_ref()?))));
     let failure = failure.or_else(|| (rejected > 0).then(|| format!("Rejected {}", count(rejected, "record"))));
     let usual = if views.iter().any(|view| view.connected_ms.is_some()) { "Online" } else { "Not connected" };
-    let test =
-        Act { action: "test-receiver", subject: name.clone(), label: "Test", warning: "", back: PATH.to_owned() };
+    let act = |action, label, warning| Act { action, subject: name.clone(), label, warning, back: PATH.to_owned() };
+    let mut acts = vec![act("test-receiver", "Test", "")];
+    if rejected > 0 {
+        acts.push(act("resend-rejected", "Resend", ""));
+        acts.push(act("dismiss-rejected", "Dismiss", "The rejected records can then no longer be resent."));
+    }
     Row {
         link: Some(crate::editor::link_to(Kind::Receiver, name)),
         is_alarm: failure.is_some(),
-        acts: may_manage.then_some(test).into_iter().collect(),
+        acts: if may_manage { acts } else { Vec::new() },
         cells: vec![
             name.clone(),
             address.clone(),

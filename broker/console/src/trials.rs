@@ -10,17 +10,20 @@ use selvedge_broker_web::ask::{Answers, Refused};
 use selvedge_domain::spec::Kind;
 
 use crate::editor::link_to;
-use crate::frame::{Frame, quoted, sentence};
+use crate::frame::{Frame, plain, quoted, sentence};
 use crate::listing::{self, Row, Table};
 use crate::visitor::Visitor;
 
-const TIMEOUT: Duration = Duration::from_secs(45);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(45);
 
 pub(super) async fn receiver(visitor: &Visitor, name: &str) -> Result<Response, Refused> {
     let request = TestRequest { name: name.to_owned() };
     let answers = visitor.ask.send::<Tested>("POST", "/api/v1/receivers/test", &request, TIMEOUT).await?;
     let frame = Frame::new(visitor, "/console/receivers", name, format!("selvedge receiver test {}", quoted(name)));
-    let about = "Each broker sends a test record of every kind.".to_owned();
+    let mut about = "Each broker sends a test record of every kind.".to_owned();
+    for (_, tested) in &answers.given {
+        about.extend(tested.warnings.iter().map(|warning| format!(" Warning: {}.", plain(warning))));
+    }
     Ok(page(frame, Kind::Receiver, about, answers, |tested| tested.error))
 }
 

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use reqwest::Method;
 use selvedge_api::Verbatim;
-use selvedge_api::receivers::{ReceiverList, ReceiverView, TestRequest, Tested};
+use selvedge_api::receivers::{ReceiverList, ReceiverView, RejectedRecords, TestRequest, Tested};
 use selvedge_domain::spec::Kind;
 use serde_json::json;
 
@@ -27,7 +27,7 @@ pub enum Command {
     Show(Show),
     /// Delete a receiver
     Delete(object::Delete),
-    /// Send one record of each kind from every broker; exits with 1 if the receiver does not accept them
+    /// Send one record of each kind from every broker; exits with 1 if these or real records fail
     Test {
         /// Name of the receiver
         name: String,
@@ -35,6 +35,19 @@ pub enum Command {
         #[arg(long)]
         json: bool,
     },
+    /// Send rejected records again; exits with 1 if some remain undelivered
+    Resend(Rejected),
+    /// Stop reporting rejected records; they can then no longer be resent
+    Dismiss(Rejected),
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Rejected {
+    /// Name of the receiver
+    name: String,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
 }
 
 pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
@@ -44,6 +57,8 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
         Command::Show(show) => object::show(Kind::Receiver, show, global).await,
         Command::Delete(args) => args.run(Kind::Receiver, global).await,
         Command::Test { name, json } => test(&client, &name, json).await,
+        Command::Resend(args) => clear(&client, args, "/api/v1/receivers/resend", "resent").await,
+        Command::Dismiss(args) => clear(&client, args, "/api/v1/receivers/dismiss", "dismissed").await,
     }
 }
 
@@ -72,7 +87,7 @@ async fn list(client: &Client, as_json: bool) -> anyhow::Result<ExitCode> {
                 receiver.address,
                 receiver.waiting,
                 since,
-                receiver.rejected,
+                receiver.set_aside.unwrap_or(receiver.rejected),
                 error
             ]
         };
@@ -101,7 +116,37 @@ async fn test(client: &Client, name: &str, as_json: bool) -> anyhow::Result<Exit
                 Some(error) => format!("{broker}: {error}"),
             };
             output::line(output::clean(&line))?;
+            for warning in &result.warnings {
+                output::line(output::clean(&format!("{broker}: warning: {warning}")))?;
+            }
         }
     }
     Ok(if ok { ExitCode::SUCCESS } else { ExitCode::from(NO) })
+}
+
+/// Resends or dismisses the rejected records of every broker that responds.
+async fn clear(client: &Client, args: Rejected, path: &str, verb: &str) -> anyhow::Result<ExitCode> {
+    let body = TestRequest { name: args.name };
+    let mut results: Vec<Verbatim<RejectedRecords>> = Vec::new();
+    let mut failure = None;
+    for one in client.brokers().await? {
+        match one.change(Method::POST, path, &body, Wait::Committed).await {
+            Ok(result) => results.push(result),
+            Err(error) => failure = Some(error),
+        }
+    }
+    if args.json && !results.is_empty() {
+        output::json(&json!({ "results": results }))?;
+    } else {
+        for result in &results {
+            let outcome = match &result.error {
+                Some(error) => format!("{verb} {} records; {error}", result.cleared),
+                None if result.running => "resending in the background: see `selvedge receiver list`".to_owned(),
+                None => format!("{verb} {} records", result.cleared),
+            };
+            output::line(output::clean(&format!("{}: {outcome}", result.broker)))?;
+        }
+    }
+    failure.map_or(Ok(()), Err)?;
+    Ok(if results.iter().all(|result| result.error.is_none()) { ExitCode::SUCCESS } else { ExitCode::from(NO) })
 }

@@ -1,7 +1,9 @@
 //! Log receivers: where the audit stream goes, in which format, and what of it.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
+use jiff::Timestamp;
 use prost::bytes::{Buf, BufMut};
 use prost::encoding::{DecodeContext, WireType, skip_field};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -101,9 +103,23 @@ pub struct Receiver {
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(string, repeated, tag = "21")]
     pub hash: Vec<String>,
+    /// Skip records before this day in UTC, such as `2030-03-31`, or this time in RFC 3339.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(string, tag = "22")]
+    pub start: String,
+    /// For `https`, `hec`, `datadog`, `elasticsearch` and `otlp`: additional HTTP headers. In a value, `{token}` and
+    /// `{password}` stand for those secrets.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(btree_map = "string, string", tag = "23")]
+    pub headers: BTreeMap<String, String>,
 }
 
 impl Receiver {
+    /// Stands for `token` in `path` and `headers`.
+    pub const TOKEN: &'static str = "{token}";
+    /// Stands for `password` in `headers`.
+    pub const PASSWORD: &'static str = "{password}";
+
     /// The secret fields, by name.
     pub fn secrets(&mut self) -> [(&'static str, &mut Option<SecretText>); 3] {
         [("tls_key", &mut self.tls_key), ("token", &mut self.token), ("password", &mut self.password)]
@@ -112,7 +128,21 @@ impl Receiver {
     /// Returns true if secrets entered for one of the two could end up elsewhere with the other.
     pub fn leads_elsewhere(&self, other: &Self) -> bool {
         let target = |of: &Self| (of.address.clone(), of.tls_ca.clone(), of.tls_name.clone(), of.tls, of.protocol);
-        target(self) != target(other)
+        target(self) != target(other) || self.secret_headers().ne(other.secret_headers())
+    }
+
+    /// The headers that contain a secret's placeholder.
+    pub fn secret_headers(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.headers.iter().filter(|(_, value)| value.contains(Self::TOKEN) || value.contains(Self::PASSWORD))
+    }
+
+    /// `start` in milliseconds since 1970: zero if it is omitted, none if it is invalid.
+    pub fn start_ms(&self) -> Option<u64> {
+        if self.start.is_empty() {
+            return Some(0);
+        }
+        let start = self.start.parse::<Timestamp>().or_else(|_| format!("{}T00:00Z", self.start).parse());
+        u64::try_from(start.ok()?.as_millisecond()).ok()
     }
 
     /// Returns true if brokers connect to the receiver over TLS.
@@ -372,6 +402,21 @@ mod tests {
         assert!(!String::from_utf8_lossy(&encoded).contains("hunter2"));
         assert_eq!(Receiver::decode(&encoded[..]).unwrap().token, Some(SecretText::SEALED));
         assert!(!format!("{receiver:?}").contains("hunter2"));
+    }
+
+    #[test]
+    fn a_start_is_the_beginning_of_a_day_or_a_time_with_an_offset() {
+        let start_ms = |start: &str| Receiver { start: start.to_owned(), ..Receiver::default() }.start_ms();
+        assert_eq!(["", "1970-01-02", "1970-01-01T01:00:01+01:00"].map(start_ms), [0, 86_400_000, 1_000].map(Some));
+        assert_eq!(["now", "2030-03-31T08:00", "2030-02-30", "1969-01-01"].map(start_ms), [None; 4]);
+    }
+
+    #[test]
+    fn a_stored_secret_cannot_be_moved_into_a_header() {
+        let with =
+            |value: &str| Receiver { headers: [("a".to_owned(), value.to_owned())].into(), ..Receiver::default() };
+        assert!(!with("one").leads_elsewhere(&with("two")));
+        assert!(with("{token}").leads_elsewhere(&with("two")));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use selvedge_e2e::{Deployment, binary, free_ports, said, text, tool, wait, wait_for};
@@ -43,6 +44,8 @@ fn gets_each_record_once(fields: &str, answer: fn(&Request, usize, &mut Vec<Stri
     wait("their confirmation", || deployment.get("receivers")["receivers"][0]["waiting"] == 0);
     assert_eq!(lines().iter().collect::<BTreeSet<_>>().len(), lines().len(), "a record arrived twice");
     assert!(said(&deployment.run(&["health"])).contains("rejected 1 records"));
+    assert!(said(&deployment.run(&["receiver", "resend", "siem"])).contains("1 records were rejected again"));
+    assert_eq!(deployment.ok(&["receiver", "dismiss", "siem"]), "b1: dismissed 1 records\n");
 }
 
 #[test]
@@ -76,8 +79,10 @@ fn elasticsearch_gets_each_record_once_although_it_answers_200_for_those_that_it
             let (status, error) = match () {
                 () if number == 1 && at > 2 => (429, "es_rejected_execution_exception"),
                 () if ids(&stored.join("\n")).contains(id) => (409, "version_conflict_engine_exception"),
-                () if line.contains("poison") || pair[1]["selvedge"].to_string().contains("odd@") => {
-                    (400, "document_parsing_exception")
+                () if line.contains("poison") => (400, "document_parsing_exception"),
+                () if pair[1]["selvedge"].to_string().contains("odd@") => {
+                    assert!(request.path.contains("items.*.failure_store"));
+                    return json!({ "create": { "status": 201, "failure_store": "used" } });
                 }
                 () => {
                     stored.push(line.to_owned());
@@ -103,6 +108,32 @@ fn an_otlp_server_gets_no_record_again_after_a_partial_success() {
         stored.extend(good);
         (200, json!({ "partialSuccess": { "rejectedLogRecords": bad.len().to_string() } }).to_string())
     });
+}
+
+#[test]
+#[ignore = "interop"]
+fn a_receiver_with_headers_is_added_and_its_rejected_record_resent_in_a_browser() {
+    let deployment = Deployment::start(binary(), 1);
+    let journal = work(&deployment);
+    let lines = Arc::<Mutex<Vec<String>>>::default();
+    let is_fixed = Arc::<AtomicBool>::default();
+    let (stored, accepts_all) = (lines.clone(), is_fixed.clone());
+    let server = WebServer::start(move |request| {
+        assert_eq!((request.header("x-api-key"), request.header("authorization")), (Some("5f0c"), None));
+        if request.body.contains("poison") && !accepts_all.load(Ordering::SeqCst) {
+            return (400, String::new());
+        }
+        stored.lock().expect("not poisoned").extend(bodies(&request.body));
+        (200, String::new())
+    });
+    deployment.browser_script("receivers.js", &[&server.address.to_string()]).run(|_: &str| {
+        wait("the rejection", || deployment.get("receivers")["receivers"][0]["set_aside"] == 1);
+        is_fixed.store(true, Ordering::SeqCst);
+        String::new()
+    });
+    let lines = || lines.lock().expect("not poisoned").clone();
+    assert_eq!(lines().iter().filter(|line| line.contains("poison")).count(), 1);
+    is_sealed(&deployment, &journal, lines);
 }
 
 /// The bodies of the logs in lines of OTLP's JSON.

@@ -85,7 +85,7 @@ fn indexers_behind_a_balancer_get_each_record_once_despite_limits_and_a_bad_even
 }
 
 #[test]
-fn a_wrong_index_holds_records_back_after_a_few_and_they_arrive_once_it_is_corrected() {
+fn a_wrong_index_holds_records_back_and_they_arrive_once_it_is_corrected() {
     let (deployment, splunk) = (Deployment::start(binary(), 1), Arc::<Mutex<Splunk>>::default());
     let answering = splunk.clone();
     let server = WebServer::with_headers(move |request| {
@@ -107,6 +107,6 @@ fn a_wrong_index_holds_records_back_after_a_few_and_they_arrive_once_it_is_corre
     wait("the error", || deployment.ok(&["receiver", "list", "--json"]).contains("rejects every record"));
     apply("main");
     let journal = ids(&deployment.ok(&["audit", "show", "--json"]));
-    wait("the others", || splunk.lock().expect("not poisoned").indexed.len() >= journal.len() - 20);
-    assert!(said(&deployment.run(&["health"])).contains("rejected 20 records"));
+    wait("all records", || splunk.lock().expect("not poisoned").indexed.len() >= journal.len());
+    assert_eq!(deployment.get("receivers")["receivers"][0]["set_aside"], 0);
 }

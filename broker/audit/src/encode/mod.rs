@@ -10,7 +10,7 @@ mod redact;
 mod select;
 mod template;
 
-use selvedge_domain::spec::{Format, Receiver};
+use selvedge_domain::spec::{Format, Protocol, Receiver};
 use selvedge_storage::audit::Record as Stored;
 use serde_json::Value;
 
@@ -71,6 +71,8 @@ pub(super) struct Encoder {
     selection: Selection,
     redaction: Redaction,
     format: Format,
+    protocol: Protocol,
+    start_ms: u64,
     /// Templates of the format `lss`.
     templates: Vec<Template>,
     host: String,
@@ -83,6 +85,10 @@ impl Encoder {
             selection: Selection::new(receiver)?,
             redaction: Redaction::new(receiver, pseudonyms)?,
             format: receiver.format(),
+            protocol: receiver.protocol(),
+            start_ms: receiver.start_ms().ok_or_else(|| {
+                Error("`start` must be a day or a time, such as `2030-03-31` or `2030-03-31T18:00:00+02:00`".to_owned())
+            })?,
             templates: templates(receiver)?,
             host: if host.is_empty() { "-".to_owned() } else { host.to_owned() },
         })
@@ -91,7 +97,7 @@ impl Encoder {
     /// Returns the message for a record, unless the receiver does not want it.
     pub(super) fn encode(&self, mut entry: Entry<'_>) -> Option<Message> {
         let kind = kind_of(&entry.body);
-        if !self.selection.takes_kind(&kind) {
+        if entry.time_ms < self.start_ms || !self.selection.takes_kind(&kind) {
             return None;
         }
         let is_json = matches!(self.format, Format::Unspecified | Format::Json);
@@ -132,7 +138,14 @@ impl Encoder {
     fn format(&self, entry: &Entry<'_>, record: &Value) -> Option<String> {
         match self.format {
             Format::Unspecified | Format::Json => Some(json(entry, &record.to_string())),
-            Format::Ocsf => Some(ocsf::event(entry, &self.host, record).to_string()),
+            Format::Ocsf => {
+                let mut event = ocsf::event(entry, &self.host, record);
+                // Datadog reads any status that starts with `f` as an emergency. `status_id` has the same information.
+                if self.protocol == Protocol::Datadog && event["status"] == "Failure" {
+                    event.as_object_mut()?.remove("status");
+                }
+                Some(event.to_string())
+            }
             format @ (Format::Slack | Format::Teams | Format::ServiceNow) => message::text(format, entry, record),
             Format::Lss => {
                 self.templates.iter().find_map(|template| lss::line(template, entry.time_ms, &self.host, record))
@@ -144,6 +157,7 @@ impl Encoder {
 /// Returns true if a receiver gets every record in full, so that it can stand in for the journal.
 pub(crate) fn is_complete(receiver: &Receiver) -> bool {
     matches!(receiver.format(), Format::Unspecified | Format::Json | Format::Ocsf)
+        && receiver.start.is_empty()
         && receiver.drop.is_empty()
         && receiver.hash.is_empty()
         && Selection::new(receiver).is_ok_and(|selection| selection.takes_all())

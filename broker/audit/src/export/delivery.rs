@@ -1,20 +1,24 @@
 //! Delivers this broker's streams to one receiver over one connection: reads, encodes, sends in batches, and moves the
 //! receiver's cursors as batches are acknowledged.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use futures::FutureExt as _;
+use reqwest::StatusCode;
 use selvedge_domain::command::{CursorMove, MoveCursors};
 use selvedge_domain::limits::CURSORS_MAX;
 use selvedge_domain::rows::Receiver;
 use selvedge_domain::{Asker, Body};
 use selvedge_storage::audit::{Record as Stored, StreamId};
 use selvedge_types::Backoff;
+use tokio::task::block_in_place;
 use tokio::time::Instant;
 
+use super::rejected::Range;
 use super::seals::Open;
 use super::stream::{Next, Source};
-use super::{Connected, Error, Exporter, RETRY_MAX, RETRY_MIN, Transport as _, rejected};
+use super::{Connected, Error, Exporter, RETRY_MAX, RETRY_MIN, Transport as _};
 use crate::copies::Copies;
 use crate::encode::{Encoder, Message, awaits_answer};
 use crate::metrics;
@@ -23,8 +27,22 @@ use crate::metrics;
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of records sent but not acknowledged.
 const UNACKNOWLEDGED_MAX: usize = 100_000;
-/// After this many rejections in a row, the settings are wrong rather than the records.
+/// After this many rejections in a row, a probe decides whether the settings are wrong or the records.
 const REJECTED_IN_A_ROW_MAX: u32 = 20;
+/// How long an accepted probe counts as proof that the settings are right.
+const PROBE_LIFE: Duration = Duration::from_secs(60);
+/// Younger records are never assumed to be rejected for their age.
+const TOO_OLD_MS_MIN: u64 = 3_600_000;
+
+/// What is being delivered.
+enum Job {
+    /// This broker's journal.
+    Journal,
+    /// Copies of another broker's streams: their cursors are not in the state.
+    Copies,
+    /// Rejected records, which the cursors have passed; with those that are still undelivered.
+    Resend(Vec<Range>),
+}
 
 /// Records that were sent, or skipped, and the batches in which they were sent.
 struct Mark {
@@ -47,9 +65,12 @@ pub(super) struct Delivery<'a> {
     acknowledged: BTreeMap<StreamId, u64>,
     /// Lines without a seal, if the receiver gets seals.
     open: Option<Open>,
-    /// Delivers copies of another broker's streams: their cursors are not in the state.
-    has_copies: bool,
+    job: Job,
+    /// The receiver has accepted something over this connection.
+    has_accepted: bool,
     rejected_in_a_row: u32,
+    /// When the receiver accepted a probe, by kind.
+    probes: BTreeMap<String, Instant>,
 }
 
 impl<'a> Delivery<'a> {
@@ -68,7 +89,9 @@ impl<'a> Delivery<'a> {
             marks,
             acknowledged,
             open: None,
-            has_copies: false,
+            job: Job::Journal,
+            has_accepted: false,
+            probes: BTreeMap::new(),
             rejected_in_a_row: 0,
         }
     }
@@ -83,9 +106,64 @@ impl<'a> Delivery<'a> {
 
     /// Delivers copies of another broker's streams, to their end.
     pub(super) async fn run_copies(mut self, copies: &Copies, broker: u64) -> Result<(), Error> {
-        self.has_copies = true;
+        self.job = Job::Copies;
         let source = Source::of_copies(copies, self.receiver.id(), broker);
         self.from(source).await
+    }
+
+    /// Delivers ranges again. Returns the parts that are rejected again or can no longer be read.
+    pub(super) async fn resend(mut self, ranges: &[Range]) -> Result<Vec<Range>, Error> {
+        self.job = Job::Resend(Vec::new());
+        let mut left = Vec::new();
+        for range in ranges {
+            if !self.resend_range(range).await? {
+                left.push(range.clone());
+            }
+            self.seal().await?;
+        }
+        let mut ask = tokio::time::interval(COMMIT_INTERVAL);
+        while !self.marks.is_empty() {
+            tokio::select! {
+                _ = ask.tick() => {}
+                error = self.transport.closed() => return Err(error),
+            }
+            let batches = self.transport.acknowledged().await?;
+            self.settle(batches);
+        }
+        if let Job::Resend(again) = self.job {
+            left.extend(again);
+        }
+        Ok(left)
+    }
+
+    /// Returns false if some of the records can no longer be read.
+    async fn resend_range(&mut self, range: &Range) -> Result<bool, Error> {
+        let Exporter { log, orphans, .. } = self.exporter;
+        let Ok(stream) = range.stream.parse::<StreamId>() else { return Ok(false) };
+        let root = match orphans {
+            Some(orphans) if stream.broker != log.journal().stream().broker => orphans.copies.root().to_owned(),
+            _ => log.journal().root().to_owned(),
+        };
+        if !root.join(&range.stream).exists() {
+            return Ok(false);
+        }
+        let mut source = Source::of_stream(root, stream, range.from);
+        let mut is_complete = true;
+        loop {
+            self.check_current()?;
+            match source.next().await? {
+                Next::Records(mut batch) => {
+                    let is_last = batch.last().is_some_and(|last| last.seq >= range.upto);
+                    batch.retain(|record| record.seq <= range.upto);
+                    self.deliver(&batch).await?;
+                    if is_last {
+                        return Ok(is_complete);
+                    }
+                }
+                Next::Gap(_) => is_complete = false,
+                Next::End => return Ok(false),
+            }
+        }
     }
 
     async fn from(mut self, mut source: Source) -> Result<(), Error> {
@@ -149,7 +227,7 @@ impl<'a> Delivery<'a> {
         }
         self.marks.push_back(mark(None));
         let open = self.open.get_or_insert_with(|| Open::new(first.stream, first.seq));
-        open.add(last.seq, messages.iter().filter(|message| !rejected.contains(&message.id)));
+        open.add(last.seq, messages.iter().filter(|message| !rejected.contains_key(&message.id)));
         if open.is_full() { self.seal().await } else { Ok(()) }
     }
 
@@ -167,10 +245,10 @@ impl<'a> Delivery<'a> {
         Ok(())
     }
 
-    /// Sends messages, and returns in how many batches, with the IDs of rejected ones. Halves a rejected batch until only
-    /// the messages that the receiver will never accept are left, and sets those aside.
-    async fn send(&mut self, messages: &[Message]) -> Result<(usize, BTreeSet<String>), Error> {
-        let (mut parts, mut batches, mut rejected) = (vec![messages], 0, BTreeSet::new());
+    /// Sends messages, and returns in how many batches, with the reasons for rejections by ID. Halves a rejected batch
+    /// until only the messages that the receiver will never accept are left, and sets those aside.
+    async fn send(&mut self, messages: &[Message]) -> Result<(usize, BTreeMap<String, String>), Error> {
+        let (mut parts, mut batches, mut rejected) = (vec![messages], 0, BTreeMap::new());
         if self.encoder.is_for_people() {
             // Nobody gets a message twice because another one was rejected.
             parts = messages.chunks(1).rev().collect();
@@ -182,30 +260,47 @@ impl<'a> Delivery<'a> {
             match self.send_patiently(part).await {
                 Ok(()) => {
                     batches += 1;
-                    self.rejected_in_a_row = 0;
-                    ::metrics::counter!(metrics::SENT).increment(part.len() as u64);
+                    self.accepted(part.len());
                 }
                 Err(Error::RejectedAfter(kept, _)) if part.len() > 1 => {
                     if kept > 0 {
                         batches += 1;
-                        self.rejected_in_a_row = 0;
-                        ::metrics::counter!(metrics::SENT).increment(kept as u64);
+                        self.accepted(kept);
                     }
                     parts.extend([&part[kept + 1..], &part[kept..=kept]]);
                 }
                 Err(Error::RejectedSome(count, reason)) => {
                     batches += 1;
+                    self.accepted(part.len().saturating_sub(count as usize));
                     self.keep_rejected(part, count, &format!("{count} of {} records: {reason}", part.len()))?;
                 }
                 Err(Error::Rejected(reason) | Error::RejectedAfter(_, reason)) => match part {
-                    [message] if self.rejected_in_a_row < REJECTED_IN_A_ROW_MAX => {
-                        self.rejected_in_a_row += 1;
-                        self.keep_rejected(part, 1, &reason)?;
-                        rejected.insert(message.id.clone());
+                    [message] if self.are_settings_proven() => {
+                        self.rejected_in_a_row = self.rejected_in_a_row.saturating_add(1);
+                        rejected.insert(message.id.clone(), reason);
                     }
                     [_] => {
-                        self.pause(Error::RejectsAll(reason), RETRY_MAX).await?;
+                        if !self.probe(None).await? {
+                            if matches!(self.job, Job::Resend(_)) {
+                                return Err(Error::RejectsAll(reason));
+                            }
+                            self.pause(Error::RejectsAll(reason), RETRY_MAX).await?;
+                        }
                         parts.push(part);
+                    }
+                    // Halving costs two requests for each record, which would delay new records by days.
+                    [older @ .., newest] if part.len() == messages.len() && self.may_be_too_old(newest).await? => {
+                        match self.send_patiently(std::slice::from_ref(newest)).await {
+                            Ok(()) => {
+                                batches += 1;
+                                self.accepted(1);
+                                parts.push(older);
+                            }
+                            Err(Error::Rejected(_) | Error::RejectedAfter(..)) => {
+                                rejected.extend(part.iter().map(|message| (message.id.clone(), reason.clone())));
+                            }
+                            Err(error) => return Err(error),
+                        }
                     }
                     _ => {
                         let (first, rest) = part.split_at(part.len() / 2);
@@ -216,7 +311,44 @@ impl<'a> Delivery<'a> {
                 Err(error) => return Err(error),
             }
         }
+        for run in messages.chunk_by(|one, next| rejected.get(&one.id) == rejected.get(&next.id)) {
+            if let Some(reason) = rejected.get(&run[0].id) {
+                self.keep_rejected(run, run.len() as u64, reason)?;
+            }
+        }
         Ok((batches, rejected))
+    }
+
+    fn accepted(&mut self, count: usize) {
+        self.has_accepted = true;
+        self.rejected_in_a_row = 0;
+        self.probes.clear();
+        ::metrics::counter!(metrics::SENT).increment(count as u64);
+    }
+
+    /// Returns true if a rejection can be blamed on the record. People get no probes, which would look like requests.
+    fn are_settings_proven(&self) -> bool {
+        (self.has_accepted && self.rejected_in_a_row < REJECTED_IN_A_ROW_MAX)
+            || self.probes.values().any(|at| at.elapsed() < PROBE_LIFE)
+            || self.encoder.is_for_people()
+    }
+
+    /// Returns true for an old message after many rejections, if the receiver accepts a current one of its kind.
+    async fn may_be_too_old(&mut self, message: &Message) -> Result<bool, Error> {
+        let age_ms = self.exporter.cluster.now_ms().saturating_sub(message.time_ms);
+        if self.rejected_in_a_row < REJECTED_IN_A_ROW_MAX || age_ms < TOO_OLD_MS_MIN {
+            return Ok(false);
+        }
+        let is_known = self.probes.get(&message.kind).is_some_and(|at| at.elapsed() < PROBE_LIFE);
+        Ok(is_known || self.probe(Some(&message.kind)).await?)
+    }
+
+    /// Returns true if the receiver accepts a current test record, of this kind or of any.
+    async fn probe(&mut self, kind: Option<&str>) -> Result<bool, Error> {
+        // Boxed, to keep the futures of callers within the compiler's nesting limit.
+        let Some(kind) = self.exporter.probe(self.receiver, kind).boxed().await? else { return Ok(false) };
+        self.probes.insert(kind, Instant::now());
+        Ok(true)
     }
 
     /// Repeats a batch for as long as the receiver answers that it cannot take it now. A new connection would also repeat
@@ -225,6 +357,12 @@ impl<'a> Delivery<'a> {
         let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         loop {
             match self.transport.send(batch).await {
+                // A resend waits only for rate limits: its caller needs to know about other errors.
+                Err(Error::Status(status, why))
+                    if matches!(self.job, Job::Resend(_)) && status != StatusCode::TOO_MANY_REQUESTS =>
+                {
+                    return Err(Error::Status(status, why));
+                }
                 Err(error @ Error::Status(..)) => self.pause(error, backoff.fail_with_jitter(rand::random())).await?,
                 result => return result,
             }
@@ -234,7 +372,7 @@ impl<'a> Delivery<'a> {
     /// Reports an error, and waits before the next attempt on this connection.
     async fn pause(&mut self, error: Error, time: Duration) -> Result<(), Error> {
         self.commit().await;
-        if self.has_copies {
+        if matches!(self.job, Job::Copies) {
             // Nothing else would end this delivery when the receiver's settings change.
             return Err(error);
         }
@@ -243,15 +381,36 @@ impl<'a> Delivery<'a> {
         tracing::info!(receiver = self.receiver.name, error, "cannot deliver to the log receiver; retrying");
         deliveries.update(self.receiver.id(), |delivered| delivered.error = Some((error, cluster.now_ms())));
         tokio::time::sleep(time).await;
+        self.check_current()
+    }
+
+    /// Fails without a lease, and ends a resend whose receiver was changed or deleted.
+    fn check_current(&self) -> Result<(), Error> {
+        let cluster = &self.exporter.cluster;
+        if matches!(self.job, Job::Resend(_))
+            && cluster.state().by_id::<Receiver>(self.receiver.id()).as_ref() != Some(self.receiver)
+        {
+            return Err(Error::settings("the receiver's settings changed: resend again"));
+        }
         if cluster.lease().open() { Ok(()) } else { Err(Error::LeaseOver) }
     }
 
-    /// Keeps messages of which the receiver has rejected `count`.
-    fn keep_rejected(&self, messages: &[Message], count: u64, reason: &str) -> Result<(), Error> {
-        let file = rejected::file(self.exporter.log.journal().root(), &self.receiver.name);
-        messages.iter().try_for_each(|message| rejected::keep(&file, message, reason))?;
+    /// Sets aside consecutive messages, of which the receiver has rejected `count`.
+    fn keep_rejected(&mut self, messages: &[Message], count: u64, reason: &str) -> Result<(), Error> {
+        let range = Range::of(messages, count).ok_or_else(|| Error::Rejected(reason.to_owned()))?;
+        if let Job::Resend(again) = &mut self.job {
+            range.add_to(again);
+            return Ok(());
+        }
+        let rejected = &self.exporter.rejected;
+        block_in_place(|| rejected.keep(self.receiver, range.clone(), messages, reason)).map_err(Error::SetAside)?;
+        // Otherwise, each rejected report, or its seal, would cause another.
+        if messages.iter().any(|message| !matches!(message.kind.as_str(), "export.gap" | "seal")) {
+            self.exporter.record_gap(self.receiver, range.stream, range.from, Some(range.upto), "rejected");
+        }
+        let file = rejected.lines_file(self.receiver);
         let record = messages.first().map(|message| &message.id);
-        tracing::warn!(code = "SE0203", receiver = self.receiver.name, record, reason, file = %file.display(),
+        tracing::warn!(code = "SE0203", receiver = self.receiver.name, record, count, reason, file = %file.display(),
             "a log receiver permanently rejected an audit record");
         ::metrics::counter!(metrics::REJECTED).increment(count);
         self.exporter.deliveries.update(self.receiver.id(), |delivered| delivered.rejected += count);
@@ -277,7 +436,10 @@ impl<'a> Delivery<'a> {
 
     /// Commits the cursors to the cluster's log; failures are retried a second later.
     async fn commit(&mut self) {
-        if let (true, Some(orphans)) = (self.has_copies, &self.exporter.orphans) {
+        if matches!(self.job, Job::Resend(_)) {
+            return;
+        }
+        if let (Job::Copies, Some(orphans)) = (&self.job, &self.exporter.orphans) {
             orphans.copies.delivered(self.receiver.id(), &std::mem::take(&mut self.acknowledged));
             return;
         }

@@ -13,17 +13,22 @@ use rustls::pki_types::{PrivateKeyDer, ServerName};
 use selvedge_broker_core::authorities;
 use selvedge_domain::spec::Receiver;
 use selvedge_proto::{http_client, outbound};
+use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::Error;
 use super::tls_name::{AtHost, VerifiedAs};
+use super::{Error, guard};
 
 /// Time limit for connecting, for the TLS handshake, and for each write.
 pub(super) const IO_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time limit for resolving a name in advance. Behind a proxy, DNS may not respond at all.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+/// Azure, including Event Hubs, silently drops connections that are idle for four minutes.
+const KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// Opens connections with a receiver's TLS settings.
 #[derive(Clone)]
@@ -82,19 +87,30 @@ impl Dialer {
         if let Some(proxy) = outbound::proxy_for(address).await? {
             return Ok((proxy.apply(client).map_err(io::Error::other)?, format!("{scheme}://{address}")));
         }
+        let client = client.dns_resolver(AtHost(address.to_owned()));
         Ok(match (&self.name, address.rsplit_once(':')) {
             // The handshake announces the name in the URL.
-            (Some(ServerName::DnsName(name)), Some((_, port))) => {
-                (client.dns_resolver(AtHost(address.to_owned())), format!("https://{}:{port}", name.as_ref()))
-            }
+            (Some(ServerName::DnsName(name)), Some((_, port))) => (client, format!("https://{}:{port}", name.as_ref())),
             _ => (client, format!("{scheme}://{address}")),
         })
     }
 
     /// Connects to `host:port`.
     pub(super) async fn dial(&self, address: &str) -> Result<Stream, Error> {
-        let socket =
-            timeout(IO_TIMEOUT, outbound::tcp(address, 2 * IO_TIMEOUT)).await.map_err(|_| Error::Timeout)??.stream;
+        guard::check_literal(address)?;
+        if let Ok(Err(error)) = timeout(LOOKUP_TIMEOUT, guard::resolve(address)).await
+            && error.kind() == io::ErrorKind::PermissionDenied
+        {
+            return Err(error.into());
+        }
+        let connected =
+            timeout(IO_TIMEOUT, outbound::tcp(address, 2 * IO_TIMEOUT)).await.map_err(|_| Error::Timeout)??;
+        if connected.way.is_direct() {
+            // The second DNS response may differ from the first.
+            guard::check(connected.next.ip())?;
+        }
+        let socket = connected.stream;
+        SockRef::from(&socket).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE))?;
         let Some(tls) = &self.tls else { return Ok(Stream::Plain(socket)) };
         let name = match &self.name {
             Some(name) => name.clone(),
@@ -184,6 +200,14 @@ mod tests {
         assert!(wrong(&certified, Some("x")).contains("`tls_key` is not a private key"));
         let other = rcgen::KeyPair::generate().unwrap().serialize_pem();
         assert!(wrong(&certified, Some(&other)).contains("`tls_certificate` and `tls_key`"));
+    }
+
+    #[tokio::test]
+    async fn idle_connections_are_kept_alive() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let dialer = Dialer::new(&Receiver::default(), None).unwrap();
+        let stream = dialer.dial(&listener.local_addr().unwrap().to_string()).await.unwrap();
+        assert!(matches!(&stream, Stream::Plain(socket) if SockRef::from(socket).keepalive().unwrap()));
     }
 
     #[test]

@@ -10,6 +10,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::dial::Dialer;
+use super::headers::Headers;
 use super::http::{Answer, Http};
 use super::{Error, Transport};
 use crate::encode::{Message, check_kind, matches};
@@ -65,10 +66,10 @@ impl Hec {
         dialer: &Dialer,
         token: Option<&str>,
         host: &str,
+        mut headers: Headers,
     ) -> Result<Self, Error> {
         let token = token.ok_or_else(|| Error::settings("`token` is required for `protocol: hec`"))?;
         let settings = receiver.hec.clone().unwrap_or_default();
-        let mut headers = Vec::new();
         if settings.acknowledge {
             let channel = HeaderValue::try_from(channel_id()?).map_err(|_| Error::settings("invalid channel"))?;
             headers.push((HeaderName::from_static("x-splunk-request-channel"), channel));

@@ -42,7 +42,7 @@ pub(super) struct Answer {
 }
 
 impl Http {
-    /// Connects to `host:port`. `authorization` is the value of that header.
+    /// Connects to `host:port`. `authorization` is the value of that header, unless `headers` has it.
     pub(super) async fn connect(
         dialer: &Dialer,
         address: &str,
@@ -55,7 +55,7 @@ impl Http {
             let mut value = HeaderValue::from_str(&authorization)
                 .map_err(|_| Error::settings("`token` contains characters that are not allowed in an HTTP header"))?;
             value.set_sensitive(true);
-            all.insert(AUTHORIZATION, value);
+            all.entry(AUTHORIZATION).or_insert(value);
         }
         // A receiver counts as connected only if it can be reached, even while there is nothing to send.
         drop(dialer.dial(address).await?);

@@ -6,17 +6,22 @@
 
 mod delivery;
 mod dial;
+mod guard;
+mod headers;
 mod hec;
 mod http;
 mod https;
 pub(crate) mod kafka;
 mod orphans;
 mod rejected;
+mod resend;
 mod s3;
 mod seals;
 mod status;
 mod stream;
 mod syslog;
+#[cfg(test)]
+mod tests;
 mod tls_name;
 mod trial;
 
@@ -44,6 +49,7 @@ use super::metrics;
 use delivery::Delivery;
 use dial::Dialer;
 pub use orphans::{LOST_AFTER, Orphans};
+use rejected::Rejected;
 pub use seals::Sealer;
 pub use status::Delivered;
 use status::Deliveries;
@@ -120,6 +126,9 @@ pub struct Exporter {
     sealer: Option<Sealer>,
     host: String,
     deliveries: Deliveries,
+    rejected: Rejected,
+    /// Receivers whose rejected records are being resent.
+    resending: Mutex<BTreeSet<Id>>,
     /// None on a broker without copies of others' journals.
     orphans: Option<Orphans>,
     /// Gaps already reported: receiver, stream and first missing record.
@@ -142,6 +151,8 @@ impl Exporter {
         host: String,
     ) -> Arc<Self> {
         Arc::new(Self {
+            rejected: Rejected::new(log.journal().root()),
+            resending: Mutex::default(),
             cluster,
             log,
             secrets,
@@ -211,11 +222,6 @@ impl Exporter {
         journal.ends().into_iter().filter_map(oldest).map(|record| record.time_ms).min()
     }
 
-    /// Returns true until an operator deletes the file with the records that a receiver rejected. Blocks.
-    pub fn keeps_rejected(&self, receiver: &str) -> bool {
-        rejected::file(self.log.journal().root(), receiver).exists()
-    }
-
     /// What this broker knows about the delivery to a receiver.
     pub fn delivered(&self, receiver: Id) -> Delivered {
         self.deliveries.of(receiver)
@@ -278,15 +284,16 @@ impl Exporter {
         let dialer = Dialer::new(&spec, secret("tls_key")?.as_deref().map(String::as_str))?;
         let token = secret("token")?;
         let token = token.as_deref().map(String::as_str);
+        let password = secret("password")?;
+        let headers = headers::build(&spec, token, password.as_deref().map(String::as_str))?;
         Ok(match spec.protocol() {
             Protocol::Syslog => Connected::Syslog(syslog::Syslog::connect(&spec, &dialer, &self.host).await?),
-            Protocol::Hec => Connected::Hec(hec::Hec::connect(&spec, &dialer, token, &self.host).await?),
+            Protocol::Hec => Connected::Hec(hec::Hec::connect(&spec, &dialer, token, &self.host, headers).await?),
             Protocol::Https | Protocol::Datadog | Protocol::Elasticsearch | Protocol::Otlp => {
-                let password = secret("password")?;
-                Connected::Https(https::Https::connect(&spec, &dialer, token, password, self.sender()).await?)
+                Connected::Https(https::Https::connect(&spec, &dialer, token, password, self.sender(), headers).await?)
             }
-            Protocol::S3 => Connected::S3(s3::S3::connect(&spec, &dialer, secret("password")?).await?),
-            Protocol::Kafka => Connected::Kafka(kafka::Kafka::connect(&spec, &dialer, secret("password")?).await?),
+            Protocol::S3 => Connected::S3(s3::S3::connect(&spec, &dialer, password).await?),
+            Protocol::Kafka => Connected::Kafka(kafka::Kafka::connect(&spec, &dialer, password).await?),
         })
     }
 
@@ -298,13 +305,17 @@ impl Exporter {
         let why = gap.why;
         tracing::warn!(receiver = receiver.name, stream = %gap.stream, from = gap.from, upto = gap.upto, why,
             "some audit records will never reach a log receiver");
+        self.record_gap(receiver, gap.stream.to_string(), gap.from, gap.upto, why);
+    }
+
+    fn record_gap(&self, receiver: &Receiver, stream: String, from: u64, upto: Option<u64>, why: &'static str) {
         ::metrics::counter!(metrics::GAPS, "why" => why).increment(1);
         let record = ExportGap {
             receiver: receiver.id().to_string(),
             receiver_name: receiver.name.clone(),
-            stream: gap.stream.to_string(),
-            from: gap.from,
-            upto: gap.upto,
+            stream,
+            from,
+            upto,
             why: why.to_owned(),
         };
         self.log.note(&Record::ExportGap(record));
@@ -344,11 +355,18 @@ fn pseudonym_key(state: &State) -> Vec<u8> {
 
 /// Checks the settings of a receiver as far as that is possible without connecting to it; `tls_key` is the key of its
 /// client certificate.
-pub fn check(receiver: &spec::Receiver, tls_key: Option<&str>, has_token: bool) -> Result<(), String> {
+pub fn check(
+    receiver: &spec::Receiver,
+    tls_key: Option<&str>,
+    has_token: bool,
+    has_password: bool,
+) -> Result<(), String> {
     if receiver.address.contains('/') {
         return Err("`address` must be `host:port`; use `tls` and `path` for the rest of a URL".to_owned());
     }
     Encoder::new(receiver, "-", &[]).map_err(|error| error.to_string())?;
+    receiver.address.split(',').try_for_each(guard::check_literal).map_err(|error| format!("`address`: {error}"))?;
+    headers::check(receiver, has_token, has_password)?;
     hec::check(receiver)?;
     https::check(receiver)?;
     kafka::check(receiver)?;
@@ -402,6 +420,8 @@ pub(super) enum Error {
     RejectedSome(u64, String),
     #[error("the receiver rejects every record: {0}")]
     RejectsAll(String),
+    #[error("cannot use the files in `audit-rejected`: {0}")]
+    SetAside(#[source] std::io::Error),
     #[error("this broker's freshness lease has expired")]
     LeaseOver,
     #[error(transparent)]

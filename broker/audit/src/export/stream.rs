@@ -44,8 +44,8 @@ pub(crate) fn cursor(state: &State, receiver: Id, stream: StreamId) -> u64 {
 enum Shelf {
     /// The last stream is still being written.
     Journal(Arc<Journal>),
-    /// The root of the copies.
-    Copies(PathBuf),
+    /// The root of streams that are read without waiting for more.
+    Files(PathBuf),
 }
 
 /// Streams of one broker from the first record that the receiver lacks, earlier boots first.
@@ -70,7 +70,12 @@ impl Source {
     /// Copies of another broker's streams.
     pub(super) fn of_copies(copies: &Copies, receiver: Id, broker: u64) -> Self {
         let streams = copies.of(broker).into_keys().map(|stream| (stream, copies.next(receiver, stream))).collect();
-        Self { shelf: Shelf::Copies(copies.root().to_owned()), streams, reader: None }
+        Self { shelf: Shelf::Files(copies.root().to_owned()), streams, reader: None }
+    }
+
+    /// One stream under `root`, starting at record `from`.
+    pub(super) fn of_stream(root: PathBuf, stream: StreamId, from: u64) -> Self {
+        Self { shelf: Shelf::Files(root), streams: [(stream, from)].into(), reader: None }
     }
 
     /// Returns the next records, and waits for new ones at the end. Deleted or damaged records are skipped and reported
@@ -94,7 +99,7 @@ impl Source {
                             journal.found_broken(&place);
                             journal.segment_behind(stream, place.seq)?
                         }
-                        Shelf::Copies(root) => segment_behind(root, stream, place.seq)?,
+                        Shelf::Files(root) => segment_behind(root, stream, place.seq)?,
                     };
                     if is_own && behind.is_none() {
                         // The damage is in the segment being written: retried until the next segment begins.
@@ -140,7 +145,7 @@ impl Source {
             None => {
                 let opened = match &self.shelf {
                     Shelf::Journal(journal) => journal.reader(stream, from)?,
-                    Shelf::Copies(root) => Reader::open(root, stream, from)?,
+                    Shelf::Files(root) => Reader::open(root, stream, from)?,
                 };
                 self.reader.insert(opened)
             }

@@ -8,15 +8,15 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, RootCertStore, SignatureScheme};
 
-use super::Error;
+use super::{Error, guard};
 
-/// Resolves every name to one `host:port`.
+/// Resolves every name to one `host:port`, unless that has a forbidden address.
 pub(super) struct AtHost(pub(super) String);
 
 impl Resolve for AtHost {
     fn resolve(&self, _: Name) -> Resolving {
         let address = self.0.clone();
-        Box::pin(async move { Ok(Box::new(tokio::net::lookup_host(address).await?) as Addrs) })
+        Box::pin(async move { Ok(Box::new(guard::resolve(&address).await?.into_iter()) as Addrs) })
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use selvedge_domain::rows::Receiver;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{Error, Exporter, Transport as _};
 use crate::encode::{Entry, Message};
@@ -15,10 +15,11 @@ const ASK_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Exporter {
     /// Sends a sample of each kind that the receiver gets, over a connection of their own. Returns their kinds once they
-    /// are acknowledged, or the reason why they are not.
+    /// are acknowledged; an error if they are not, or if real records still fail.
     pub async fn test(&self, receiver: &Receiver) -> Result<Vec<String>, String> {
         let messages = self.samples(receiver).map_err(|error| error.text())?;
         let kinds = messages.iter().map(|message| message.kind.clone()).collect();
+        let deadline = Instant::now() + TRIAL_TIMEOUT;
         let work = async {
             let mut connected = self.connect(receiver).await?;
             connected.send(&messages).await?;
@@ -31,14 +32,47 @@ impl Exporter {
             Ok(())
         };
         match timeout(TRIAL_TIMEOUT, work).await {
-            Ok(Ok(())) => Ok(kinds),
+            Ok(Ok(())) => self.check_delivery(receiver, deadline).await.map(|()| kinds),
             Ok(Err(error)) => Err(error.text()),
             Err(_) => Err(format!("no acknowledgement within {} s", TRIAL_TIMEOUT.as_secs())),
         }
     }
 
+    /// Sends current samples singly, of one kind or of all, and returns the kind of the first that the receiver accepts.
+    pub(super) async fn probe(&self, receiver: &Receiver, kind: Option<&str>) -> Result<Option<String>, Error> {
+        let mut samples = self.samples(receiver)?;
+        samples.retain(|sample| kind.is_none_or(|kind| sample.kind == kind));
+        // This one cannot be mistaken for somebody's activity.
+        samples.sort_by_key(|sample| sample.kind != "export.gap");
+        let mut connected = self.connect(receiver).await?;
+        for sample in samples {
+            match connected.send(std::slice::from_ref(&sample)).await {
+                Ok(()) => return Ok(Some(sample.kind)),
+                Err(Error::Rejected(_) | Error::RejectedAfter(..)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(None)
+    }
+
+    /// If delivery was failing, waits for its next attempt: the cause may have been fixed just before the test.
+    async fn check_delivery(&self, receiver: &Receiver, deadline: Instant) -> Result<(), String> {
+        let accepted_ms = self.cluster.now_ms();
+        while let Some((error, at_ms)) = self.delivered(receiver.id()).error
+            && self.waiting(&self.cluster.state(), receiver.id()) > 0
+            && Instant::now() < deadline
+        {
+            if at_ms > accepted_ms {
+                return Err(format!("the test records arrived, but real ones fail: {error}"));
+            }
+            sleep(ASK_INTERVAL).await;
+        }
+        Ok(())
+    }
+
     fn samples(&self, receiver: &Receiver) -> Result<Vec<Message>, Error> {
         let mut spec = receiver.spec();
+        spec.start.clear();
         // The samples are about an application that no filter names.
         spec.filter.iter_mut().for_each(|filter| filter.segments.clear());
         let (encoder, now_ms) = (self.encoder(&spec)?, self.cluster.now_ms());

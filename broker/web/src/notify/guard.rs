@@ -4,8 +4,9 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
+use selvedge_broker_core::address::may_connect;
+
 use super::Error;
-use crate::oidc::may_connect;
 
 const FORBIDDEN: &str = "a link-local, multicast, reserved or cloud metadata address, which brokers do not connect to";
 

@@ -8,13 +8,13 @@ use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::header::HeaderMap;
 use reqwest::{Client, RequestBuilder, StatusCode, Url};
 use rustls::ClientConfig;
+use selvedge_broker_core::address::may_connect;
 use selvedge_broker_core::authorities;
 use selvedge_proto::http_client;
 use selvedge_proto::outbound::{self, Proxy};
 use serde::de::DeserializeOwned;
 
 use super::Error;
-use super::address::may_connect;
 
 /// Time limit for a whole request.
 const TIMEOUT: Duration = Duration::from_secs(5);

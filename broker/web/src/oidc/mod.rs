@@ -1,7 +1,6 @@
 //! The cluster as a client of OpenID Connect identity providers: discovery, authorisation codes with PKCE, ID tokens and
 //! refresh tokens.
 
-mod address;
 mod http;
 pub(crate) mod issuer_keys;
 pub(crate) mod issuer_token;
@@ -26,7 +25,6 @@ use serde::Deserialize;
 use refusal::Refusal;
 use token::{Expected, Invalid};
 
-pub(crate) use address::may_connect;
 pub(crate) use http::{Http, check_url};
 pub(crate) use request::{GROUPS, Start};
 pub(crate) use token::{Claims, Said};

@@ -55,6 +55,12 @@ struct Line {
     digest: [u8; 32],
 }
 
+impl Line {
+    fn is_among(&self, marks: &BTreeSet<[u8; MARK_BYTES]>) -> bool {
+        self.digest.first_chunk::<MARK_BYTES>().is_some_and(|mark| marks.contains(mark))
+    }
+}
+
 /// The lines and seals of one stream, by sequence number.
 #[derive(Default)]
 struct Stream {
@@ -65,6 +71,23 @@ struct Stream {
     others: Vec<Seal>,
     /// The last record that was sealed under a compromised CA, and the warning.
     compromised: Option<(u64, String)>,
+}
+
+impl Stream {
+    /// The lines that match one of `seals` as a whole.
+    fn proven(&self) -> BTreeSet<u64> {
+        let lines = |seal: &Seal| self.lines.range(seal.from..=seal.upto);
+        let mut proven = BTreeSet::new();
+        for seal in &self.seals {
+            let marks: BTreeSet<_> = seal.marks().into_iter().collect();
+            let marked = lines(seal).filter(|(_, line)| line.is_among(&marks));
+            let (seqs, digests): (Vec<u64>, Vec<[u8; 32]>) = marked.map(|(seq, line)| (*seq, line.digest)).unzip();
+            if seal.clone().of_lines(&digests) == *seal {
+                proven.extend(seqs);
+            }
+        }
+        proven
+    }
 }
 
 #[derive(Default)]
@@ -201,10 +224,11 @@ impl Report {
             if let Some(end) = stream.others.iter().map(|seal| seal.upto).max() {
                 self.sealed_by_others += stream.lines.range(reached + 1..=end).count();
             }
+            let proven = stream.proven();
             stream.seals.append(&mut stream.others);
             stream.seals.sort_by_key(|seal| (seal.from, seal.upto));
             stream.seals.dedup();
-            self.check_stream(name, stream);
+            self.check_stream(name, stream, &proven);
         }
         for stream in streams.values() {
             // A stream that is missing completely shows only in the next one of its broker.
@@ -225,7 +249,7 @@ impl Report {
         }
     }
 
-    fn check_stream(&mut self, name: &str, stream: &Stream) {
+    fn check_stream(&mut self, name: &str, stream: &Stream, proven: &BTreeSet<u64>) {
         let (mut covered, mut cut, mut reached) = (BTreeSet::new(), BTreeSet::new(), None);
         for seal in &stream.seals {
             let next = reached.map_or(seal.from, |reached: u64| reached + 1);
@@ -234,8 +258,11 @@ impl Report {
                 self.add("missing", format!("{name}/{next}"), None, why);
             }
             reached = reached.max(Some(seal.upto));
-            let lines: Vec<(u64, &Line)> =
+            let mut lines: Vec<(u64, &Line)> =
                 stream.lines.range(seal.from..=seal.upto).map(|(seq, l)| (*seq, l)).collect();
+            // A record that was rejected and resent is under a later seal of its writer instead.
+            let marks: BTreeSet<_> = seal.marks().into_iter().collect();
+            lines.retain(|(seq, line)| line.is_among(&marks) || !proven.contains(seq));
             let numbers = lines.iter().map(|(seq, _)| *seq);
             let is_first = stream.lines.range(..seal.from).next().is_none();
             if is_first && covered.is_empty() && starts_within(seal, &lines) {

@@ -251,3 +251,20 @@ fn an_export_that_cannot_be_checked_is_refused_with_the_cause() {
     let without_lines = each(&sent(false), |line| json!({ "_source": { "selvedge": line } }).to_string());
     assert!(error(without_lines.as_bytes()).ends_with("export the field `message` too"));
 }
+
+#[test]
+fn a_resent_record_is_valid_only_with_its_own_seal() {
+    let lines = sent(false);
+    let seal = |from: u64, upto: u64, of: &[usize]| {
+        let mut line = lines[3].clone();
+        let original: Seal = serde_json::from_str(line["record"]["seal"].as_str().unwrap()).unwrap();
+        let digests: Vec<_> = of.iter().map(|at| digest(&lines[*at])).collect();
+        let seal = Seal { from, upto, ..original }.of_lines(&digests);
+        line["id"] = format!("{STREAM}/{from}-{upto}").into();
+        line["record"]["seal"] = json!(seal).to_string().into();
+        line
+    };
+    let export = [lines[0].clone(), lines[2].clone(), seal(1, 3, &[0, 2]), lines[1].clone(), seal(2, 2, &[1])];
+    assert!(problems(each(&export, Value::to_string)).is_empty());
+    assert_eq!(problems(each(&export[..4], Value::to_string)), [("foreign", Some(4))]);
+}

@@ -13,14 +13,9 @@ use crate::encode::Message;
 /// A data stream that Elasticsearch has a template for.
 const PATH: &str = "/logs-selvedge.audit-default/_bulk";
 /// Keeps the answer short.
-const FILTER: &str = "filter_path=items.*.status,items.*.error.type";
-/// Errors that are about a document, not about the index.
-const UNFIT: [&str; 4] = [
-    "document_parsing_exception",
-    "mapper_parsing_exception",
-    "strict_dynamic_mapping_exception",
-    "illegal_argument_exception",
-];
+const FILTER: &str = "filter_path=items.*.status,items.*.error.type,items.*.failure_store";
+/// Errors with the status 400 that are about the index, not about a document.
+const INDEX_ERRORS: [&str; 3] = ["index_closed_exception", "invalid_index_name_exception", "validation_exception"];
 
 #[derive(Deserialize)]
 struct Answer {
@@ -37,6 +32,9 @@ struct Created {
     status: u16,
     #[serde(default)]
     error: Cause,
+    /// `used` if the document was not indexed, although its status is 201.
+    #[serde(default)]
+    failure_store: String,
 }
 
 #[derive(Default, Deserialize)]
@@ -87,10 +85,13 @@ async fn create<'a>(
         ));
     }
     let mut unfit = Vec::new();
-    for (message, Item { create: Created { status, error } }) in messages.into_iter().zip(items) {
+    for (message, Item { create: Created { status, error, failure_store } }) in messages.into_iter().zip(items) {
         match StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_GATEWAY) {
+            _ if failure_store == "used" => unfit.push((message, "redirected to the failure store".to_owned())),
             status if status.is_success() || status == StatusCode::CONFLICT => {}
-            StatusCode::BAD_REQUEST if UNFIT.contains(&error.r#type.as_str()) => unfit.push((message, error.r#type)),
+            StatusCode::BAD_REQUEST if !INDEX_ERRORS.contains(&error.r#type.as_str()) => {
+                unfit.push((message, error.r#type))
+            }
             status => return Err(Error::Status(status, clipped(&error.r#type))),
         }
     }

@@ -12,13 +12,12 @@ use selvedge_domain::spec::{Format, Protocol, Receiver};
 use zeroize::Zeroizing;
 
 use super::dial::Dialer;
+use super::headers::Headers;
 use super::http::{Answer, Http};
 use super::{Error, Transport};
 use crate::Log;
 use crate::encode::Message;
 
-/// The part of a path that stands for the token. Addresses of webhooks contain their secret.
-const TOKEN: &str = "{token}";
 const JSON: &str = "application/json";
 const JSON_LINES: &str = "application/x-ndjson";
 
@@ -36,6 +35,8 @@ pub(super) struct Https {
     format: Format,
     sender: Sender,
     acknowledged: usize,
+    /// The connection carries records that are older than those already delivered.
+    pub(super) is_resending: bool,
 }
 
 impl Https {
@@ -45,6 +46,7 @@ impl Https {
         token: Option<&str>,
         password: Option<Zeroizing<String>>,
         sender: Sender,
+        mut headers: Headers,
     ) -> Result<Self, Error> {
         let (protocol, format) = (receiver.protocol(), receiver.format());
         let path = match protocol {
@@ -54,8 +56,8 @@ impl Https {
             Protocol::Otlp => otlp::PATH.to_owned(),
             _ => "/".to_owned(),
         };
-        let mut headers = Vec::new();
-        let authorization = match (token.filter(|_| !path.contains(TOKEN)), protocol) {
+        let is_token_placed = receiver.headers.values().chain([&path]).any(|text| text.contains(Receiver::TOKEN));
+        let authorization = match (token.filter(|_| !is_token_placed), protocol) {
             (Some(token), Protocol::Datadog) => {
                 let mut key = HeaderValue::from_str(token).map_err(|_| {
                     Error::settings("`token` contains characters that are not allowed in an HTTP header")
@@ -72,9 +74,9 @@ impl Https {
             }
             (None, _) => None,
         };
-        let path = Zeroizing::new(path.replace(TOKEN, token.unwrap_or_default()));
+        let path = Zeroizing::new(path.replace(Receiver::TOKEN, token.unwrap_or_default()));
         let http = Http::connect(dialer, &receiver.address, authorization, headers).await?;
-        Ok(Self { http, path, protocol, format, sender, acknowledged: 0 })
+        Ok(Self { http, path, protocol, format, sender, acknowledged: 0, is_resending: false })
     }
 
     /// Sends a request, and returns the answer if its status is `2xx`.
@@ -107,7 +109,7 @@ impl Transport for Https {
                 self.post(JSON, body).await?;
             }
             Protocol::Otlp => {
-                let answer = self.post(JSON, otlp::body(batch, &self.sender.host)).await?;
+                let answer = self.post(JSON, otlp::body(batch, &self.sender.host, self.is_resending)).await?;
                 let outcome = otlp::outcome(&answer, batch.len());
                 self.acknowledged += usize::from(matches!(outcome, Err(Error::RejectedSome(..))));
                 outcome?;

@@ -1,6 +1,6 @@
-//! Which addresses brokers may connect to when an administrator enters the URL of an identity provider.
+//! Which addresses brokers may connect to when an administrator enters an identity provider, channel or log receiver.
 //!
-//! Without this check, the URL could make a broker send requests into its own network, or to the metadata service that
+//! Without this check, a URL could make a broker send requests into its own network, or to the metadata service that
 //! hands out a cloud machine's credentials.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -13,9 +13,9 @@ const METADATA: [IpAddr; 4] = [
     IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)),
 ];
 
-/// Returns true if brokers may connect to an identity provider at this address. `allow_private` is the broker's own
+/// Returns true if brokers may connect to this address. `allow_private` is the broker's own
 /// setting; it never covers link-local addresses.
-pub(crate) fn may_connect(address: IpAddr, allow_private: bool) -> bool {
+pub fn may_connect(address: IpAddr, allow_private: bool) -> bool {
     if METADATA.contains(&address) {
         return false;
     }
