@@ -16,6 +16,8 @@ const MACHINE_LIFETIME_MS: u64 = 7 * 86_400_000;
 const BROKER_LIFETIME_MS: u64 = 30 * 86_400_000;
 /// A broker keeps a key for at least this long after it was certified.
 const BROKER_KEY_MS_MIN: u64 = BROKER_LIFETIME_MS / 3 - 3_600_000;
+/// A broker commits an emergency rotation within this time of reading its own key.
+const PROPOSAL_MS_MAX: u64 = 300_000;
 
 /// Reads the event journal from its first retained event.
 pub struct Review {
@@ -75,16 +77,11 @@ impl Review {
 
     /// The members that cannot be told from an impostor until the operator confirms their keys.
     pub fn unconfirmed_brokers(&self, state: &State) -> Vec<Broker> {
-        let rows: Vec<Certificate> =
-            state.rows::<Certificate>().filter(|row| !row.revoked && node_of(row).is_some()).collect();
-        // The broker has replaced such a key since the operator read it, and would be locked out. `renewed` alone does
-        // not show that, because the thief can set it.
-        let is_replaced =
-            |row: &Certificate| row.renewed && state.time_ms().saturating_sub(issued_ms(row)) >= BROKER_KEY_MS_MIN;
+        let rows = broker_certificates(state);
         let is_unconfirmed = |broker: &Broker| {
             let own = || rows.iter().filter(|row| node_of(row) == Some(broker.node));
             let is_changed = self.suspects.is_incomplete || self.changed_brokers.contains(&broker.node);
-            !own().any(|row| self.suspects.confirms(row) && !is_replaced(row))
+            !own().any(|row| self.suspects.confirms(row) && !is_replaced(state, row))
                 && (is_changed || own().any(|row| self.suspects.has_certificate(row)))
         };
         state.rows::<Broker>().filter(|broker| !broker.removed && is_unconfirmed(broker)).collect()
@@ -114,6 +111,20 @@ impl Suspects {
         self.is_incomplete || self.changed.binary_search(&id).is_ok()
     }
 
+    /// A member that may be using a suspect key, because it has renewed its certificate since the review.
+    pub(crate) fn locked_out_broker(&self, state: &State, proposer: u64) -> Option<Broker> {
+        let rows = broker_certificates(state);
+        state.rows::<Broker>().filter(|broker| !broker.removed).find(|broker| {
+            let own = || rows.iter().filter(|row| node_of(row) == Some(broker.node));
+            // The proposer knows its own key, so a thief's earlier certificate in its name must not block it.
+            let may_be_used = |row: &Certificate| {
+                broker.node != proposer || state.time_ms().abs_diff(issued_ms(row)) < PROPOSAL_MS_MAX
+            };
+            own().any(|row| self.has_certificate(row) && may_be_used(row))
+                && !own().any(|row| self.confirms(row) && !is_replaced(state, row))
+        })
+    }
+
     fn confirms(&self, row: &Certificate) -> bool {
         self.confirmed.iter().any(|key| key.key_sha256 == row.key_sha256 && node_of(row) == Some(key.node))
     }
@@ -131,6 +142,15 @@ impl fmt::Display for BrokerKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.node, hex::encode(&self.key_sha256))
     }
+}
+
+fn broker_certificates(state: &State) -> Vec<Certificate> {
+    state.rows::<Certificate>().filter(|row| !row.revoked && node_of(row).is_some()).collect()
+}
+
+/// Returns true if a broker has replaced this key. `renewed` alone does not show that, because the thief can set it.
+fn is_replaced(state: &State, row: &Certificate) -> bool {
+    row.renewed && state.time_ms().saturating_sub(issued_ms(row)) >= BROKER_KEY_MS_MIN
 }
 
 fn issued_ms(row: &Certificate) -> u64 {

@@ -11,7 +11,7 @@ use crate::rows::{
     Account, Broker, BrokerRole, Certificate, Cluster, Ephemeral, JoinRule, Login, LoginCode, PortalToken, Readmission,
     Row,
 };
-use crate::{Event, Rejected};
+use crate::{Event, Rejected, RejectedCode};
 
 pub(super) fn recover(draft: &mut Draft, recovery: &RecoverFromTheft) -> Result<(), Rejected> {
     draft.need_broker()?;
@@ -23,11 +23,17 @@ pub(super) fn recover(draft: &mut Draft, recovery: &RecoverFromTheft) -> Result<
         access::void(draft, Subject::Broker(*node))?;
     }
     let Some(rotation) = &recovery.rotation else { return Ok(()) };
-    replace_keys(draft, rotation)?;
     let suspects = &rotation.suspects;
+    let is_alone = draft.state.rows::<Broker>().filter(|broker| !broker.removed).count() == 1;
+    if !is_alone && let Some(Broker { name, .. }) = suspects.locked_out_broker(draft.state, draft.proposer) {
+        let message =
+            format!("broker `{name}` has just got a new certificate, and would be locked out: repeat the command");
+        return Err(Rejected::new(RejectedCode::Conflict, message));
+    }
+    replace_keys(draft, rotation)?;
     delete_rows(draft, |row: &Certificate| suspects.has_certificate(row));
     // The thief may have a copy of this broker's disk. Its old key is needed only to stay connected to other brokers.
-    if draft.state.rows::<Broker>().filter(|broker| !broker.removed).count() == 1 {
+    if is_alone {
         delete_rows(draft, |row: &Certificate| row.subject.contains("/broker/"));
     }
     delete_rows(draft, |row: &Readmission| !row.rejected);
@@ -92,7 +98,7 @@ mod tests {
     use crate::rows::{CaAuthority, EnrolKind, KeyShare, Passkey, SecretScope};
     use crate::testing::{self, NODE, Replica};
     use crate::theft::Review;
-    use crate::{Actor, Body, Envelope, Id, RejectedCode};
+    use crate::{Actor, Body, Envelope, Id};
 
     const THEFT_MS: u64 = 2_000_000;
 
@@ -203,6 +209,27 @@ mod tests {
         );
         replica.done(Actor::BROKER, rotation(&replica, key(8, 4)));
         assert_eq!(serials(&replica), ["1", "2", "4"]);
+    }
+
+    #[test]
+    fn a_broker_that_renews_after_the_review_is_not_locked_out() {
+        for node in [8, NODE] {
+            let (mut replica, _) = robbed();
+            let planned = rotation(&replica, Vec::new());
+            certify(&mut replica, Subject::Broker(node), 3);
+            assert_eq!(replica.refused(Actor::BROKER, planned), RejectedCode::Conflict);
+            replica.done(Actor::BROKER, rotation(&replica, vec![BrokerKey { node, key_sha256: vec![3; 32] }]));
+            assert_eq!(serials(&replica), ["1", "2", "3"]);
+        }
+    }
+
+    #[test]
+    fn an_earlier_certificate_in_the_name_of_the_proposer_blocks_nothing() {
+        let (mut replica, _) = robbed();
+        certify(&mut replica, Subject::Broker(NODE), 3);
+        replica.now_ms += 600_000;
+        replica.done(Actor::BROKER, rotation(&replica, Vec::new()));
+        assert_eq!(serials(&replica), ["1", "2"]);
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use selvedge_cluster::Cluster;
 use selvedge_domain::command::{Body, PutSealingKey, Reseal, ResealSecrets, ShareSecretKey};
-use selvedge_domain::rows::{Broker, Secret, SecretKey, SecretScope};
+use selvedge_domain::rows::{Broker, KeyShare, Secret, SecretKey, SecretScope};
 use selvedge_domain::{Asker, State};
 use tokio_util::sync::CancellationToken;
 
@@ -69,9 +69,23 @@ impl Secrets {
         let current = self.own.lock().as_ref().filter(|_| state.has_secrets())?.public().to_vec();
         let row = state.broker(self.node).filter(|row| row.sealing_key != current)?;
         let may_have_leaked = state.ca().is_some_and(|ca| ca.compromised_below != 0);
+        if may_have_leaked && let Some(share) = self.last_share(state) {
+            return Some(Body::ShareSecretKey(share));
+        }
         let public_key = if may_have_leaked { self.next_sealing_key().map_err(warn).ok()? } else { current };
         tracing::info!(name = row.name, "publishing this broker's public key for secret encryption");
         Some(Body::PutSealingKey(PutSealingKey { public_key }))
+    }
+
+    /// Passes on a key that the proposer of an emergency rotation lacked. It is sealed only for old sealing keys, and
+    /// would be lost once their brokers have published new ones.
+    fn last_share(&self, state: &State) -> Option<ShareSecretKey> {
+        let stays = |share: &KeyShare| state.broker(share.node).is_some_and(|row| row.sealing_key == share.sealing_key);
+        let is_at_risk = |key: &SecretKey| key.share(self.node).is_some() && !key.shares.iter().any(stays);
+        state.rows::<SecretKey>().filter(is_at_risk).find_map(|key| {
+            let shares = self.shares_lacking(state, &key).ok().filter(|shares| !shares.is_empty())?;
+            Some(ShareSecretKey { scope: key.scope, number: key.number, shares })
+        })
     }
 
     /// The part that any broker with the keys can do. Brokers that serve `web` may have all keys, and create new ones.

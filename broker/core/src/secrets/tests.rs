@@ -272,6 +272,15 @@ fn secrets_survive_a_restore_with_a_brokers_own_key_and_can_be_entered_again_aft
 
 #[test]
 fn after_an_emergency_and_a_crash_secrets_open_only_with_new_sealing_keys() {
+    check_emergency(|_| true);
+}
+
+#[test]
+fn an_emergency_keeps_secrets_whose_key_the_proposer_lacks() {
+    check_emergency(|key| key.number > 1);
+}
+
+fn check_emergency(proposer_has: fn(&AddSecretKey) -> bool) {
     use selvedge_domain::command::{CaStep, ChangeCa, EmergencyRotation, RecoverFromTheft};
     use selvedge_domain::rows::{Broker, CaAuthority};
 
@@ -292,7 +301,8 @@ fn after_an_emergency_and_a_crash_secrets_open_only_with_new_sealing_keys() {
 
     let state = &holders.replica.state;
     let own = Broker { sealing_key: leaked[0].next_sealing_key().unwrap(), ..state.broker(1).unwrap() };
-    let secret_keys = leaked[0].replacement_keys(state, &own).unwrap();
+    let mut secret_keys = leaked[0].replacement_keys(state, &own).unwrap();
+    secret_keys.retain(proposer_has);
     let rotation = EmergencyRotation {
         expect_revision: state.ca_revision(),
         successor: CaAuthority {
