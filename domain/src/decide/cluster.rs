@@ -38,6 +38,7 @@ pub(super) fn init(draft: &mut Draft, init: &InitCluster) -> Result<(), Rejected
         journal_keep_ms: 0,
         held_before_epoch: 0,
         rolled_back_ms: 0,
+        version_1_until: None,
         longest_lease_ms: 0,
         limits: BTreeMap::new(),
     }));

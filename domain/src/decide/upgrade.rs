@@ -8,7 +8,8 @@ use crate::{Actor, Changes, Event, State};
 pub(super) fn raise(draft: &mut Draft, cluster: Cluster, version: u32) {
     let before = cluster.version;
     let reaches = |since: u32| before < since && since <= version;
-    draft.emit(Event::ClusterPut(Cluster { version, ..cluster }));
+    let version_1_until = if reaches(2) && reaches(4) { Some(draft.state.position()) } else { cluster.version_1_until };
+    draft.emit(Event::ClusterPut(Cluster { version, version_1_until, ..cluster }));
     if reaches(2) {
         reference::mend(draft);
     }

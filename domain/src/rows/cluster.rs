@@ -50,6 +50,9 @@ pub struct Cluster {
     /// When a rollback was detected; 0 if none was in this epoch. Cluster time, in milliseconds.
     #[prost(uint64, tag = "19")]
     pub rolled_back_ms: u64,
+    /// The position at which the rules went from version 1 straight to 4 or later. Earlier sign-ins have no rows.
+    #[prost(message, optional, tag = "20")]
+    pub version_1_until: Option<Id>,
 }
 
 impl Cluster {

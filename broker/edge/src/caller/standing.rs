@@ -231,8 +231,10 @@ impl Login {
             // The keys of a retired authority survive in old backups, so its signature alone proves nothing.
             let device: Id = grant.device.parse().ok()?;
             let is_in_state = match login.id {
-                Some(id) => state.by_id::<rows::Login>(id).is_some_and(|row| row.device == Some(device)),
-                None => state.by_id::<Device>(device).is_some_and(|row| login.came_with_enrolment(&row, anchors)),
+                Some(id) => state.by_id::<rows::Login>(id).is_some_and(|row| {
+                    row.device == Some(device) && row.user_generation == login.generation && id.epoch == login.epoch
+                }),
+                None => state.by_id::<Device>(device).is_some_and(|row| login.came_with_enrolment(state, &row)),
             };
             (ours && (is_in_state || grant::has_trusted_signer(bytes, anchors))).then_some((login, grant))
         })
@@ -250,12 +252,13 @@ impl Login {
         }
     }
 
-    /// At rules version 1, a login has no row: it follows from the device's enrolment, which preceded any rotation.
-    /// A successor's serial is the time of its creation.
-    fn came_with_enrolment(&self, device: &Device, anchors: &Anchors) -> bool {
-        let rotated_ms = anchors.authorities().and_then(|history| Some(history.all.get(1)?.serial));
-        device.user == Some(self.user)
-            && Some(device.enrolled_ms) < rotated_ms
+    /// At rules version 1, a login has no row: it follows from the device's enrolment. The user's generation at that
+    /// time is not recorded, so only the first one proves that they have not been signed out since.
+    fn came_with_enrolment(&self, state: &State, device: &Device) -> bool {
+        state.cluster().and_then(|cluster| cluster.version_1_until).is_some_and(|until| device.id() <= until)
+            && device.user == Some(self.user)
+            && self.generation == 1
+            && self.epoch == device.id().epoch
             && self.login_ms <= device.enrolled_ms
             && self.expires_ms <= device.enrolled_ms.saturating_add(CODE_LOGIN_MS)
     }

@@ -5,9 +5,10 @@ use std::time::Duration;
 use selvedge_broker_core::issuer::{RootKey, Successor};
 use selvedge_domain::command::{CaStep, CertificateIssued, PutSealingKey, Subject};
 use selvedge_domain::limits::CODE_LOGIN_MS;
-use selvedge_domain::rows::{Broker, CaAuthority, Device};
+use selvedge_domain::rows::{Broker, CaAuthority, Cluster, Device, Row};
+use selvedge_domain::state::Meta;
 use selvedge_domain::testing::{SEALING_KEY, authority, change_ca};
-use selvedge_domain::{Actor, Body};
+use selvedge_domain::{Actor, Body, RowChange, State};
 use selvedge_proto::control::{LoginGrant, Renew, from_broker, from_end};
 use selvedge_proto::identity::{Authorities, Phase};
 use selvedge_proto::{grant, tls};
@@ -29,6 +30,10 @@ async fn is_renewed(stream: &mut Attached, knows: u64) -> bool {
         _ => None,
     });
     answer.await
+}
+
+fn stored<R: Row>(row: &R) -> RowChange {
+    RowChange { table: R::TABLE as u8, key: row.key(), value: Some(row.encode_to_vec().into()) }
 }
 
 /// Takes the issuer, but not the log, through a whole first rotation.
@@ -114,12 +119,15 @@ async fn a_rotation_allows_one_renewal_beyond_the_limit() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_retired_authoritys_grant_without_a_row_gives_no_more_than_the_enrolment_did() {
-    for (compromised_since_ms, after_enrolment_ms, survives) in
-        [(None, 1, true), (None, -1, false), (Some(1), 1, false)]
+    for (compromised_since_ms, is_of_version_1, survives) in
+        [(None, true, true), (None, false, false), (Some(1), true, false)]
     {
         let broker = start_broker().await;
-        let (state, anchors) = (broker.ground.state(), broker.issuer.anchors());
-        let now_ms = state.by_id::<Device>(broker.client.id).unwrap().enrolled_ms;
+        let anchors = broker.issuer.anchors();
+        let device = broker.ground.state().by_id::<Device>(broker.client.id).unwrap();
+        let cluster = Cluster { version_1_until: device.id.filter(|_| is_of_version_1), ..Cluster::default() };
+        let state = State::load(Meta::default(), [stored(&cluster), stored(&device)]).unwrap();
+        let now_ms = device.enrolled_ms;
         let issued = grant::verify(&broker.client.grants[0], anchors, now_ms).unwrap();
         let genuine = LoginGrant { login_ms: now_ms, expires_ms: now_ms + CODE_LOGIN_MS, ..issued };
         let grants = [
@@ -127,13 +135,15 @@ async fn a_retired_authoritys_grant_without_a_row_gives_no_more_than_the_enrolme
             LoginGrant { user: broker.connector.id.to_string(), ..genuine.clone() },
             LoginGrant { login_ms: now_ms + 1, ..genuine.clone() },
             LoginGrant { expires_ms: genuine.expires_ms + 1, ..genuine.clone() },
+            LoginGrant { user_generation: 2, ..genuine.clone() },
+            LoginGrant { epoch: 2, ..genuine.clone() },
             LoginGrant { login: "1-9999".into(), ..genuine },
         ];
         let grants = grants.map(|it| [grant::sign(&it, |bytes| broker.issuer.sign_grant(bytes)).unwrap()]);
         let peer = broker.client.identity.peer().unwrap();
         let accepted = || grants.each_ref().map(|it| Login::of(&state, it, &peer, anchors, now_ms).is_some());
-        assert_eq!(accepted(), [true; 5]);
-        rotate_issuer(&broker, compromised_since_ms, now_ms.saturating_add_signed(after_enrolment_ms));
-        assert_eq!(accepted(), [survives, false, false, false, false]);
+        assert_eq!(accepted(), [true; 7]);
+        rotate_issuer(&broker, compromised_since_ms, now_ms + 1);
+        assert_eq!(accepted(), [survives, false, false, false, false, false, false]);
     }
 }
