@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
@@ -25,7 +26,7 @@ use crate::lease::surely_over_ms;
 use crate::listen::Caller;
 use crate::membership::{self, MEMBERS_MAX};
 use crate::metrics::{CLOCK_OFFSET_MS, CREDENTIALS_REFUSED_TOTAL, ENTRY_COMMANDS, QUEUE_COMMANDS, QUEUE_REFUSED_TOTAL};
-use crate::raft_types::{Batch, TypeConfig};
+use crate::raft_types::{Batch, LeaderId, TypeConfig};
 use crate::version::NoLongerLeader;
 
 /// Commands of one broker that may wait on the leader; further ones are answered busy, without affecting other brokers.
@@ -121,6 +122,8 @@ pub(crate) async fn batch(core: Arc<Core>, mut queue: mpsc::Receiver<Pending>) {
     let landed = Arc::new(Notify::new());
     let mut begun = None::<Instant>;
     let mut held = None;
+    // The term in which this leader has applied every entry that could be an emergency rotation.
+    let mut caught_up = None;
     loop {
         let first = match held.take() {
             Some(first) => first,
@@ -153,6 +156,13 @@ pub(crate) async fn batch(core: Arc<Core>, mut queue: mpsc::Receiver<Pending>) {
         let batch;
         (batch, held) = gather(first, &mut queue);
         ::metrics::gauge!(QUEUE_COMMANDS).set(queue.len() as f64);
+        let term = core.raft.metrics().borrow_watched().current_term;
+        let leader = LeaderId { term, node_id: core.node };
+        if caught_up != Some(term) && !Box::pin(applies_whole_log(&core, leader)).await {
+            answer_all(batch.into_iter().map(|pending| pending.answer).collect(), || Answer::NotLeader(None));
+            continue;
+        }
+        caught_up = Some(term);
         // A new leader may have yet to apply its predecessor's rewind, and would bring the wrong time back.
         let is_ahead = core.published.now_ms() > core.clock.wall_ms().saturating_add(CLOCK_OFFSET_MS_MAX);
         if is_ahead && Box::pin(core.linearizable(VERIFY_WAIT)).await.is_err() {
@@ -176,7 +186,7 @@ pub(crate) async fn batch(core: Arc<Core>, mut queue: mpsc::Receiver<Pending>) {
             batch.into_iter().map(|pending| (pending.command, pending.answer)).unzip();
         let entry = Batch(wire::Batch { time_ms, commands }.encode_to_vec().into());
         let (responder, written) = ProgressResponder::complete_only();
-        if core.raft.client_write_ff(entry, Some(responder)).await.is_err() {
+        if core.raft.write(entry).with_leader(leader).responder(responder).await.is_err() {
             answer_all(answers, || Answer::Unknown);
             continue;
         }
@@ -184,6 +194,8 @@ pub(crate) async fn batch(core: Arc<Core>, mut queue: mpsc::Receiver<Pending>) {
             // An entry stamped before a rewind is applied would bring the wrong time back. The senders of later
             // commands must be checked against the state after an emergency rotation.
             land(written, answers).await;
+            // The entry may have timed out, and still be committed later.
+            caught_up = None;
             continue;
         }
         let landed = landed.clone();
@@ -193,6 +205,17 @@ pub(crate) async fn batch(core: Arc<Core>, mut queue: mpsc::Receiver<Pending>) {
             landed.notify_one();
         });
     }
+}
+
+/// Waits until every entry in the log is applied. Returns false after a timeout, or if `leader` was replaced.
+async fn applies_whole_log(core: &Core, leader: LeaderId) -> bool {
+    let wait = async {
+        let log = core.raft.with_raft_state(|raft| (raft.vote_ref().leader_id, raft.log_ids.last().map(|id| id.index)));
+        let Ok((current, last)) = log.await else { return false };
+        let mut applied = core.published.applied();
+        current == leader && applied.wait_for(|next| Some(*next) > last).await.is_ok()
+    };
+    matches!(core.stop.run_until_cancelled(tokio::time::timeout(VERIFY_WAIT, wait)).await, Some(Ok(true)))
 }
 
 /// Drops the commands whose sender an emergency rotation has exposed while they waited: a thief could publish a sealing

@@ -40,6 +40,7 @@ use crate::brokers::{
     Authority, Broker, CLUSTER_ID, HAND_OVER, OWNER, PATIENCE, Setup, TRUST_DOMAIN, leader_of, token, until, within,
 };
 use crate::crash;
+use crate::links::Links;
 use crate::restore;
 
 /// A caller at a broker's peer port, with any certificate and any claim.
@@ -170,10 +171,8 @@ async fn a_call_must_be_for_this_cluster_and_epoch_and_from_the_certificates_nod
     goes_on(&brokers, "after").await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn no_command_sent_with_the_old_keys_follows_an_emergency_rotation() {
-    let setup = Setup::new();
-    let leader = setup.first().await;
+/// Adds member 77. Returns an emergency rotation, and a proposal of a sealing key in that member's name.
+async fn prepare_emergency(leader: &Broker) -> (Body, wire::ProposeRequest) {
     let cluster = &leader.cluster;
     let member = PutBroker { node: 77, name: "member".to_owned(), peer: String::new(), ..leader.description() };
     cluster.propose(leader.owner(), Body::PutBroker(member), None).await.unwrap();
@@ -196,12 +195,51 @@ async fn no_command_sent_with_the_old_keys_follows_an_emergency_rotation() {
         owner_sha256: vec![40; 32],
         ..EmergencyRotation::default()
     }));
-
-    // Nothing updates the anchors here, so the connection stays open and only the leader's check stands in the way.
-    let impostor = Stranger::new(&leader, &setup.authority, &setup.authority.broker(77), 77);
     let body = Body::PutSealingKey(PutSealingKey { public_key: vec![6; 32] });
     let command = Command { actor: Actor::BROKER, proposer: 77, dedupe: None, body };
     let request = wire::ProposeRequest { command: command.encode(VERSION).unwrap().into(), credential: String::new() };
+    (Body::RecoverFromTheft(RecoverFromTheft { stolen: Vec::new(), rotation }), request)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_leader_applies_an_emergency_rotation_before_it_accepts_commands() {
+    let (mut setup, links) = (Setup::new(), Links::default());
+    setup.links = Some(links.clone());
+    let hosts = crash::voters(&setup, &links, 2).await;
+    let (old, new) = (&hosts[0].broker, &hosts[1].broker);
+    let (recovery, request) = prepare_emergency(old).await;
+    until("both know the member", || new.cluster.state().position() == old.cluster.state().position()).await;
+    let impostor = Stranger::new(new, &setup.authority, &setup.authority.broker(77), 77);
+    impostor.clock().await.unwrap();
+
+    // Nothing is applied there until the sender is dropped.
+    let (let_write, held) = std::sync::mpsc::sync_channel::<()>(0);
+    hosts[1]
+        .state
+        .set_trap(Moment::Before, &hosts[1].log, move |_| tokio::task::block_in_place(|| held.recv().is_ok()));
+    old.cluster.propose(Asker::BROKER, recovery, None).await.unwrap();
+    old.cluster.hand_over(Some(new.node)).await.unwrap();
+    // A broker whose disk hangs for long stops, so a slow machine continues without the change of leader.
+    within(Duration::from_secs(1), || new.cluster.leads()).await;
+    let mut peer = PeerClient::new(impostor.channel.clone());
+    drop(tokio::time::timeout(Duration::from_millis(300), peer.propose(impostor.request(request))).await);
+    drop(let_write);
+
+    let last = Body::PutSealingKey(PutSealingKey { public_key: vec![7; 32] });
+    until("there is a leader", || old.cluster.leads() || new.cluster.leads()).await;
+    let leader = if new.cluster.leads() { new } else { old };
+    leader.cluster.propose(Asker::BROKER, last, None).await.unwrap();
+    assert!(leader.cluster.state().broker(77).unwrap().sealing_key.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_command_sent_with_the_old_keys_follows_an_emergency_rotation() {
+    let setup = Setup::new();
+    let leader = setup.first().await;
+    let cluster = &leader.cluster;
+    let (recovery, request) = prepare_emergency(&leader).await;
+    // Nothing updates the anchors here, so the connection stays open and only the leader's check stands in the way.
+    let impostor = Stranger::new(&leader, &setup.authority, &setup.authority.broker(77), 77);
     let keep_proposing = || async {
         let mut is_last = false;
         while !is_last {
@@ -212,7 +250,6 @@ async fn no_command_sent_with_the_old_keys_follows_an_emergency_rotation() {
     let has_key = || !cluster.state().broker(77).unwrap().sealing_key.is_empty();
     let rotate = async {
         until("the impostor's key is published", has_key).await;
-        let recovery = Body::RecoverFromTheft(RecoverFromTheft { stolen: Vec::new(), rotation });
         cluster.propose(Asker::BROKER, recovery, None).await.unwrap();
     };
     tokio::join!(rotate, keep_proposing(), keep_proposing(), keep_proposing());
