@@ -16,7 +16,8 @@ use crate::output::{self, cells};
 
 const NEXT_STEPS: &str = "\
 All tokens, invitations, sign-ins and administrators' roles were revoked. Next:
-  1. Replace the recovery key: `selvedge backup init --rotate --recovery-key-out NEW-FILE`.
+  1. Replace the recovery key: `selvedge backup init --rotate --recovery-key-out NEW-FILE`. The old one also
+     accepts backups that the thief signs: use it only for copies that the thief could never write to.
   2. Undo every change above that you do not recognise.
   3. Invite an owner with `sudo selvedge cluster recover-owner`, and assign roles again.
   4. Revoke any connector that ran on the stolen server. Answer quarantined machines with `selvedge cluster readmit`.
