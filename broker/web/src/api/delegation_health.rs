@@ -3,10 +3,12 @@
 use selvedge_api::health::Finding;
 use selvedge_domain::State;
 use selvedge_domain::policy::{is_there, name_now};
-use selvedge_domain::rows::{Account, Delegation, Policy, Reference, Segment, User};
-use selvedge_domain::scope::Scope;
+use selvedge_domain::rows::{Account, Delegation, Policy, PortRange, Reference, Segment, User};
 use selvedge_domain::spec::Object;
 use selvedge_domain::state::{IndexKey, Table};
+
+/// Most applications that one warning names.
+const ALIASES_NAMED_MAX: usize = 10;
 
 pub(super) fn findings(state: &State) -> Vec<Finding> {
     let finding = |row: Delegation| {
@@ -18,7 +20,7 @@ pub(super) fn findings(state: &State) -> Vec<Finding> {
 
 /// Warnings for a transaction that has written `objects`.
 pub(super) fn warnings(before: &State, after: &State, objects: &[&Object]) -> Vec<String> {
-    let mut warnings = Vec::from_iter(objects.iter().filter_map(|object| deny_on_delegated(after, object)));
+    let mut warnings = possible_aliases(before, after, objects);
     for row in after.rows::<Delegation>() {
         let is_written = objects.iter().any(|object| matches!(object, Object::Delegation(it) if it.name == row.name));
         let gone = row.leads.iter().filter(|lead| !is_there(after, lead) && (is_written || is_there(before, lead)));
@@ -52,18 +54,57 @@ fn voided_invitation(before: &State, after: &State, account: &Account) -> Option
     })
 }
 
-/// A deny on one delegated application. Only connectors know whether the lead has another name for the same server.
-fn deny_on_delegated(state: &State, object: &Object) -> Option<String> {
-    let Object::Policy(written) = object else { return None };
-    let row = state.find::<Policy>(IndexKey::name(&written.name)).filter(Policy::is_deny)?;
-    let delegated = Scope::all(state);
-    let mut segments = row.references.iter().filter_map(|it| state.by_id::<Segment>(it.id?));
-    let name = segments.find(|segment| !segment.hosts.is_empty() && delegated.has_segment(segment))?.name;
-    Some(format!(
-        "policy `{}` names the delegated application `{name}`, whose lead may have another name for the same server: \
-         to be sure, deny its application group or its address",
-        written.name
-    ))
+/// Warns when a delegated application is denied or disabled, but others on its ports are not. Only connectors know
+/// whether those lead to the same server. From then on, the lead cannot add more.
+fn possible_aliases(before: &State, after: &State, objects: &[&Object]) -> Vec<String> {
+    if after.count(Table::Delegation) == 0 {
+        return Vec::new();
+    }
+    let denies = Vec::from_iter(objects.iter().filter_map(|object| match object {
+        Object::Policy(written) => after.find::<Policy>(IndexKey::name(&written.name)).filter(Policy::is_deny),
+        _ => None,
+    }));
+    let is_blocked = |segment: &Segment| segment.disabled && !segment.disabled_by_lead;
+    let segments = Vec::from_iter(after.rows::<Segment>());
+    let mut warnings = Vec::new();
+    for delegation in after.rows::<Delegation>() {
+        let team = || segments.iter().filter(|it| it.groups.contains(&delegation.segment_group));
+        let open = || team().filter(|it| !is_blocked(it));
+        for segment in team().filter(|it| is_blocked(it)) {
+            if !before.by_id::<Segment>(segment.id()).is_some_and(|old| is_blocked(&old)) {
+                warnings.extend(alias_warning("you are disabling", segment, open()));
+            }
+        }
+        for policy in &denies {
+            let named = Vec::from_iter(policy.references.iter().filter_map(|it| it.id));
+            let is_named = |it: &Segment| it.groups.iter().chain(&it.id).any(|id| named.contains(id));
+            let cause = format!("policy `{}` covers", policy.name);
+            // A denied network covers its aliases.
+            for segment in team().filter(|it| is_named(it) && !it.hosts.is_empty()) {
+                warnings.extend(alias_warning(&cause, segment, open().filter(|it| !is_named(it))));
+            }
+        }
+    }
+    warnings
+}
+
+fn alias_warning<'a>(cause: &str, segment: &Segment, others: impl Iterator<Item = &'a Segment>) -> Option<String> {
+    let is_shared = |range: &PortRange| {
+        segment
+            .ports
+            .iter()
+            .any(|it| it.transport == range.transport && it.first <= range.last && range.first <= it.last)
+    };
+    let mut aliases = others.filter(|other| other.ports.iter().any(is_shared));
+    let names = Vec::from_iter(aliases.by_ref().take(ALIASES_NAMED_MAX).map(|it| format!("`{}`", it.name))).join(", ");
+    let more = if aliases.next().is_some() { " and more" } else { "" };
+    (!names.is_empty()).then(|| {
+        format!(
+            "{cause} the delegated application `{}`, but its lead may have another name for the same server \
+             ({names}{more}): to be sure, deny its application group or its address",
+            segment.name
+        )
+    })
 }
 
 #[cfg(test)]
@@ -86,18 +127,32 @@ mod tests {
     }
 
     #[test]
-    fn a_deny_on_one_delegated_name_is_reported() {
+    fn denying_or_disabling_a_delegated_application_names_its_possible_aliases() {
         let mut replica = Replica::new();
         replica.done(replica.owner(), apply(group_objects()));
-        let delegation = DELEGATION.replace("networks", "hosts: [a.pay.test], networks");
-        let yaml = format!(
-            "{{kind: Group, name: leads}}\n---\n{{kind: Zone, name: pay.test}}\n---\n{delegation}\n---\n\
-             {{kind: Segment, name: a, groups: [pay], hosts: [a.pay.test], tcp: ['443'], connector_groups: [g]}}"
-        );
+        let delegation = DELEGATION.replace("networks", "hosts: ['*.pay.test'], networks");
+        let yaml = format!("{{kind: Group, name: leads}}\n---\n{{kind: Zone, name: pay.test}}\n---\n{delegation}");
         replica.done(replica.owner(), apply(objects(&yaml)));
-        for (target, is_reported) in [("segments: [a]", true), ("segment_groups: [pay]", false)] {
-            let puts = objects(&format!("{{kind: Policy, name: p, deny: {{groups: [leads], {target}}}}}"));
-            assert_eq!(warned(&mut replica, Apply { puts, ..Apply::default() }).contains("another name"), is_reported);
+        let segment = |name: &str, port: u16, disabled: bool| {
+            format!(
+                "{{kind: Segment, name: {name}, groups: [pay], hosts: [{name}.pay.test], tcp: ['{port}'], \
+                 connector_groups: [g], disabled: {disabled}}}"
+            )
+        };
+        let deny = |target: &str| format!("{{kind: Policy, name: p, deny: {{groups: [leads], {target}}}}}");
+        for (yaml, aliases) in [
+            (segment("a", 443, false), None),
+            (segment("b", 443, false), None),
+            (segment("c", 22, false), None),
+            (deny("segments: [a]"), Some("`b`")),
+            (deny("segments: [a, b]"), None),
+            (deny("segments: [c]"), None),
+            (deny("segment_groups: [pay]"), None),
+            (segment("b", 443, true), Some("`a`")),
+            (deny("segments: [a]"), None),
+        ] {
+            let warning = warned(&mut replica, Apply { puts: objects(&yaml), ..Apply::default() });
+            assert_eq!(warning.split(['(', ')']).nth(1), aliases, "{yaml}");
         }
     }
 
