@@ -81,6 +81,20 @@ impl State {
         holders
     }
 
+    /// The identities that have lost every certificate, as in an emergency rotation. They count as holders of an
+    /// expired one from `authority`, and block no rotation while they are offline. Slow: scans whole tables.
+    pub fn quarantined_holders(&self, authority: u64) -> Vec<Holder> {
+        let certified = self.machine_certificates().filter(|(_, rows)| !rows.is_empty()).map(|(it, _)| it.subject);
+        let others: BTreeSet<Subject> =
+            certified.chain(self.rows::<Ephemeral>().filter_map(|row| row.subject)).collect();
+        let has_enrolled = |it: &Enrolled| self.by_id::<Workload>(it.id).is_none_or(|row| row.instances > 0);
+        let lost = Certificate { authority, knows: Some(authority), ..Certificate::default() };
+        let all = EnrolKind::WITH_ID.into_iter().flat_map(|kind| self.all_enrolled(kind));
+        all.filter(|it| !it.revoked && !others.contains(&it.subject) && has_enrolled(it))
+            .map(|it| Holder::new(it.subject, it.name, lost.clone()))
+            .collect()
+    }
+
     /// Node ID and key hash of each unrevoked certificate of a member. Slow: scans their table.
     pub fn broker_keys(&self) -> Vec<(u64, Vec<u8>)> {
         let members = self.broker_certificates().into_iter();

@@ -233,6 +233,19 @@ mod tests {
     }
 
     #[test]
+    fn a_machine_first_certified_since_the_theft_is_listed_as_quarantined() {
+        let (mut replica, _) = robbed();
+        // Before the join token expires.
+        replica.now_ms = replica.state.time_ms();
+        let late = Subject::Connector(replica.done(replica.enrolment(), testing::enrol(EnrolKind::Connector, 3))[0]);
+        replica.now_ms = THEFT_MS;
+        certify(&mut replica, late, 3);
+        assert!(replica.state.quarantined_holders(0).is_empty());
+        replica.done(Actor::BROKER, rotation(&replica, Vec::new()));
+        assert_eq!(Vec::from_iter(replica.state.quarantined_holders(0).iter().map(|it| it.subject)), [late]);
+    }
+
+    #[test]
     fn the_only_broker_left_gives_up_its_own_old_key() {
         let (mut replica, _) = robbed();
         certify(&mut replica, Subject::Broker(NODE), 3);

@@ -23,7 +23,9 @@ fn enrolled() -> (Cluster, Arc<End>, tempfile::TempDir) {
 async fn restart(end: Arc<End>) -> Arc<End> {
     // Pending saves hold the directory.
     let dir = end.dir().to_owned();
+    let begun = std::time::Instant::now();
     while Arc::strong_count(&end) > 1 {
+        assert!(begun.elapsed() < Duration::from_secs(60), "timed out waiting for pending saves");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     drop(end);

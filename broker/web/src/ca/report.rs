@@ -8,7 +8,7 @@ use selvedge_broker_edge::standing::certificate_kind;
 use selvedge_domain::State;
 use selvedge_domain::ca::Holder;
 use selvedge_domain::command::Subject;
-use selvedge_domain::rows::{self, Broker, Ca, CaAuthority};
+use selvedge_domain::rows::{self, Broker, Ca, CaAuthority, Readmission};
 use selvedge_proto::identity::{Authority, History, Standing, sha256};
 
 use super::{SINCE_VERSION, health, refused, unpublished};
@@ -51,7 +51,11 @@ pub(super) fn examine(context: &Context, state: &State) -> Result<CaStatus, Prob
     let now_ms = context.cluster.now_ms();
     let ca = row(context, state).ok_or_else(unpublished)?;
     let history = (ca.revision > 0).then(|| issuer::history(&ca)).transpose().map_err(refused)?;
-    let machines = machines(context, state, now_ms);
+    let mut machines = machines(context, state, now_ms);
+    let compromised = history.as_ref().and_then(|it| it.all.iter().rfind(|one| one.serial < ca.compromised_below));
+    if let Some(authority) = compromised {
+        machines.extend(state.quarantined_holders(authority.serial).into_iter().map(|holder| (holder, false)));
+    }
     let view = |serial: u64, fingerprint: String, own_expires_ms: u64| {
         let trusted = ca.authority(serial);
         let expires_ms = trusted.map_or(own_expires_ms, CaAuthority::expires_ms);
@@ -98,7 +102,9 @@ pub(super) fn examine(context: &Context, state: &State) -> Result<CaStatus, Prob
         next: None,
     };
     let expiry = health::expiry(ca.signing(), state.version() >= SINCE_VERSION, now_ms);
-    status.next = advice(&status).or(expiry.map(|finding| finding.next));
+    let readmit = (compromised.is_some() && state.rows::<Readmission>().any(|row| !row.rejected))
+        .then(|| "review the machines that await readmission with `selvedge cluster readmit`".to_owned());
+    status.next = advice(&status).or(expiry.map(|finding| finding.next)).or(readmit);
     Ok(status)
 }
 
