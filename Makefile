@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo tour test test-system test-interop test-long test-packages test-kubernetes test-desktops chaos fuzz docs dist verify fix bench bench-agent bench-audit bench-client bench-cluster bench-gateway bench-overload bench-policy bench-portal bench-scale bench-session
+.PHONY: help demo tour test test-system test-interop test-long test-packages test-compose test-kubernetes test-desktops chaos fuzz docs dist verify fix bench bench-agent bench-audit bench-client bench-cluster bench-gateway bench-overload bench-policy bench-portal bench-scale bench-session
 
 help: ## List these commands
 	@sed -n 's/^\([a-z-]*\): ## \(.*\)/\1|\2/p' $(MAKEFILE_LIST) | while IFS='|' read -r name text; do printf '  make %-15s %s\n' "$$name" "$$text"; done
@@ -51,6 +51,9 @@ dist: ## Packages and images for Linux, an MSI and macOS archives, in target/dis
 
 test-packages: dist ## Install them on machines with systemd, as the install page says; needs root
 	@scripts/test-packages
+
+test-compose: ## Run the compose files and the set-ups behind web servers, as the docs say; needs root
+	@scripts/test-compose
 
 test-kubernetes: ## Install the Helm charts on a Kubernetes node, as the docs say; needs root
 	@scripts/bootstrap

@@ -35,6 +35,7 @@ pub mod people;
 pub mod portal_tokens;
 pub mod posture;
 pub mod problem;
+pub mod publish;
 mod reading;
 pub mod receivers;
 pub mod record;

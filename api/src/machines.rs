@@ -277,6 +277,9 @@ pub struct PortalView {
 pub struct PortalList {
     /// Portals.
     pub portals: Vec<PortalView>,
+    /// The portal on the server of the broker that responded, even if it has not enrolled yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub built_in: Option<crate::publish::BuiltInPortal>,
 }
 
 list!(PortalList, portals, PortalView);

@@ -688,7 +688,7 @@ pub struct ExportGap {
     pub from: u64,
     /// Last missing record; `None` if the end of the stream cannot be read.
     pub upto: Option<u64>,
-    /// `deleted` by retention, `broken` on disk, or `lost` with the broker that wrote them.
+    /// `deleted` by retention, `broken` on disk, `lost` with the broker that wrote them, or `rejected` by the receiver.
     pub why: String,
 }
 

@@ -28,7 +28,7 @@ const ARROWS: [(&str, &[&str]); 30] = [
     ("session", &["link"]),
     ("client", &["session", "connector"]),
     ("gateway", &["session"]),
-    ("portal", &["session", "acme"]),
+    ("portal", &["session", "acme", "kubernetes"]),
     ("agent", &["link", "domain"]),
     ("demo/launcher", &[]),
     ("demo", &["demo/launcher", "broker/audit", "storage", "proto"]),

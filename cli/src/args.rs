@@ -135,6 +135,9 @@ pub enum Command {
     Join(install::Join),
     /// Remove this machine from its cluster (as root)
     Leave(install::Leave),
+    /// Check health or remove keys, from inside a container
+    #[command(subcommand)]
+    Container(install::container::Command),
     /// Manage brokers, the servers that form the cluster
     #[command(alias = "brokers")]
     Broker(broker::Args),

@@ -164,6 +164,9 @@ pub fn sentence(record: &Value, names: &Value) -> String {
         "export.gap" => {
             let upto = record["upto"].as_u64().map_or_else(|| "the end".to_owned(), |upto| upto.to_string());
             let (from, stream, name) = (number("/from"), text("/stream"), text("/receiver_name"));
+            if record["why"] == "rejected" {
+                return format!("log receiver {name} rejected records {from} to {upto} of {stream}");
+            }
             format!("log receiver {name} permanently missed records {from} to {upto} of {stream} ({})", text("/why"))
         }
         kind => {

@@ -108,6 +108,8 @@ def succeed():
     call("POST /channels/test", {"name": "chat"})
     call("GET /channels")
     call("POST /receivers/test", {"name": "siem"})
+    call("POST /receivers/resend", {"name": "siem"})
+    call("POST /receivers/dismiss", {"name": "siem"})
     call("POST /agents/mode", {"subject": "site/office", "mode": "simulate"})
     call("POST /sessions/cut", {"user": ann})
     for route in ("/disable", "/enable"):

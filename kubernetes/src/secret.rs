@@ -29,6 +29,21 @@ impl Secret {
         Ok(values.filter(|(_, value)| !value.is_empty()).collect())
     }
 
+    /// Its resource version, which every change replaces.
+    pub async fn version(&self) -> Result<Option<String>, Error> {
+        Ok(in_time(self.api.get_metadata(&self.name)).await?.metadata.resource_version)
+    }
+
+    /// Sets one key and removes others. Returns false, and changes nothing, if the Secret no longer has this version.
+    pub async fn set_if_unchanged(&self, version: &str, key: &str, value: &str, stale: &[&str]) -> Result<bool, Error> {
+        let data: BTreeMap<&str, Option<&str>> = stale.iter().map(|key| (*key, None)).collect();
+        let patch = json!({ "metadata": { "resourceVersion": version }, "data": data, "stringData": { key: value } });
+        match in_time(self.api.patch(&self.name, &PatchParams::default(), &Patch::Merge(patch))).await {
+            Err(Error::Api(error)) if matches!(&*error, kube::Error::Api(status) if status.code == 409) => Ok(false),
+            outcome => outcome.map(|_| true),
+        }
+    }
+
     /// Sets these keys, and keeps the others.
     pub async fn add(&self, values: &BTreeMap<&str, &str>) -> Result<(), Error> {
         let patch = Patch::Merge(json!({ "stringData": values }));

@@ -35,6 +35,7 @@ struct File {
     #[serde(default)]
     certificates: Vec<CertificateFiles>,
     acme: Option<Acme>,
+    acme_secret: Option<String>,
     application_ca: Option<PathBuf>,
     connections_max: Option<usize>,
     connections_per_address_max: Option<usize>,
@@ -83,6 +84,8 @@ pub struct Config {
     pub(super) proxy_protocol_from: Vec<IpNet>,
     pub(super) certificates: Vec<CertificateFiles>,
     pub(super) acme: Option<Acme>,
+    /// The Kubernetes Secret that holds the ACME account and certificates, in place of `state`.
+    pub(super) acme_secret: Option<String>,
     pub(super) application_ca: Option<PathBuf>,
     pub(super) connections_max: usize,
     pub(super) connections_per_address_max: usize,
@@ -185,6 +188,7 @@ impl Config {
             state: file.state,
             certificates: file.certificates,
             acme: file.acme,
+            acme_secret: file.acme_secret,
             application_ca: file.application_ca,
             via: file.via,
         })

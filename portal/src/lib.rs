@@ -8,6 +8,7 @@
 //! **Invariant:** nothing about a login is stored here, so any portal of a group can serve any request.
 
 mod acme;
+mod acme_store;
 mod backlog;
 mod batch;
 mod built_in;

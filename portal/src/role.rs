@@ -32,6 +32,7 @@ impl Role for Portal {
     fn reload(&self, file: &Path) -> Result<Vec<&'static str>, String> {
         let mut new = Config::load(file).map_err(|error| error.to_string())?;
         let old = self.config.load_full();
+        new = new.inherit(old.inherited.as_ref())?;
         if new.acme != old.acme {
             // The new certificate files may rely on it.
             return Err("restart the portal to apply changes to `acme`".to_owned());
@@ -39,6 +40,7 @@ impl Role for Portal {
         let mut fixed = NeedsRestart::default();
         fixed.keep("state", &mut new.state, &old.state);
         fixed.keep("join", &mut new.join, &old.join);
+        fixed.keep("broker", &mut new.broker, &old.broker);
         fixed.keep("listen", &mut new.listen, &old.listen);
         fixed.keep("listen_http", &mut new.listen_http, &old.listen_http);
         fixed.keep("health", &mut new.health, &old.health);

@@ -12,6 +12,7 @@ pub mod clock;
 pub mod codec;
 pub mod congestion;
 pub mod feature;
+pub mod forwarded;
 pub mod frame;
 pub mod grant;
 pub mod hello;

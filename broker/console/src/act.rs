@@ -97,6 +97,8 @@ pub(super) async fn act(visitor: Visitor, Form(sent): Form<Sent>) -> Response {
             "/console/people".clone_into(&mut back);
             change(&visitor, "POST", "/api/v1/users/delete", &WhichLocalUser { user: subject }).await
         }
+        "resend-rejected" => crate::receivers::clear(&visitor, "resend", subject).await,
+        "dismiss-rejected" => crate::receivers::clear(&visitor, "dismiss", subject).await,
         "test-receiver" => return trials::receiver(&visitor, &subject).await.unwrap_or_else(Refused::page),
         "test-channel" => return trials::channel(&visitor, &subject).await.unwrap_or_else(Refused::page),
         "test-directory" => return trials::directory(&visitor, &subject).await.unwrap_or_else(Refused::page),

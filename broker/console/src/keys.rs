@@ -54,6 +54,7 @@ pub(super) async fn make(
     if let Some(url) = made.install_url.as_deref() {
         texts.push(("Or install Selvedge and enrol in one step", join::command(&token, options, Some(url))));
     }
+    texts.push(("Or, with Docker Compose, add this line to .env", format!("SELVEDGE_JOIN_TOKEN={token}")));
     texts.push(("Join token without broker addresses, for enrol commands", made.secret));
     let title =
         format!("Enrol the new {} within an hour", if known == EnrolKind::Workload { "instance" } else { kind });

@@ -21,6 +21,7 @@ pub(super) async fn sites(visitor: Visitor, Query(search): Query<Search>) -> Res
 
 pub(super) async fn browser_access(visitor: Visitor, Query(search): Query<Search>) -> Response {
     let frame = Frame::new(&visitor, "/console/browser-access", "Browser access", "selvedge get");
+    let frame = frame.managing_action("/console/task?task=publish", "Publish a web application");
     page(&visitor, frame, search, &[Kind::WebApplication, Kind::PortalGroup]).await
 }
 

@@ -1,5 +1,6 @@
 //! What all parts of a broker build on: certificates, secrets, policy decisions and paths.
 
+pub mod address;
 pub mod authorities;
 pub mod background;
 pub mod decision;

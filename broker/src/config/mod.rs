@@ -82,6 +82,8 @@ pub struct Config {
     pub lost_after_s: u32,
     /// Database of the countries of addresses, in the MaxMind DB format.
     pub country_db: Option<PathBuf>,
+    /// The socket of the portal that shares `listen`.
+    pub portal_socket: PathBuf,
     /// When and where backups are written.
     pub backup: web::backup::Settings,
 }
@@ -297,6 +299,7 @@ impl Config {
         let drain_on_stop_s = from.or("drain_on_stop_s", DRAIN_ON_STOP_S_DEFAULT);
         let lost_after_s = from.or("lost_after_s", LOST_AFTER.as_secs() as u32);
         let country_db = from.optional("country_db");
+        let portal_socket = from.or("portal_socket", PathBuf::from(selvedge_proto::os::portal_socket::PATH));
         let backup = backup::read(from);
         let Listener { bind, advertise } = web?;
         let web = WebListener {
@@ -335,6 +338,7 @@ impl Config {
             drain_on_stop_s,
             lost_after_s,
             country_db,
+            portal_socket,
             backup,
         })
     }

@@ -258,6 +258,7 @@ fn every_field_is_shown_once_with_its_default() {
             "drain_on_stop_s 20",
             "lost_after_s 600",
             "country_db -",
+            "portal_socket \"/run/selvedge-portal/broker.sock\"",
             "backup.enabled true",
             "backup.to -",
             "backup.interval \"1d\"",

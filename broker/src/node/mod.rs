@@ -4,6 +4,7 @@ mod authorities;
 mod home;
 mod listeners;
 pub mod local;
+mod portal;
 mod renewal;
 mod restore;
 mod shared_port;
@@ -70,7 +71,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 pub enum Error {
     /// Neither `cluster init` nor `cluster join` has run here.
     #[error(
-        "this data directory does not belong to a cluster: run `selvedge cluster init` or `selvedge cluster join` first"
+        "this data directory does not belong to a cluster: run `selvedge cluster init` or `selvedge cluster join` first; \
+         in a container, `selvedge setup NAME --foreground` creates a cluster and runs it"
     )]
     NotMember,
     /// The data directory already belongs to a cluster.
@@ -393,6 +395,7 @@ impl Broker {
                 acme: config.acme.clone(),
                 packages: config.web.packages.clone(),
                 websocket: config.web.websocket,
+                forwarded_for_from: config.web.forwarded_for_from.clone(),
             },
             login: login::Settings {
                 public_url: config.login_url(),
@@ -406,6 +409,7 @@ impl Broker {
                 admin_from: config.web.admin_from.clone(),
             },
         });
+        tasks.spawn(stop.clone().run_until_cancelled_owned(listeners.portal.follow(config.clone(), context.clone())));
         let admin_api = home.roles.contains(&BrokerRole::Web).then(|| web::admin_api(context.clone()));
         let _ = admin_hook.set((context.clone(), admin_api));
         let is_test = matches!(config.preset, Preset::Test | Preset::TestSlow);

@@ -101,6 +101,8 @@ pub struct Context {
     pub login: login::Settings,
     /// What the cluster offers at its public name.
     pub site: Site,
+    /// The portal on this broker's server, while it is usable.
+    pub built_in_portal: parking_lot::Mutex<Option<selvedge_api::publish::BuiltInPortal>>,
     /// Totals of the audit records.
     pub totals: Arc<audit::totals::Totals>,
     /// Access reviews that are computed at a time.
@@ -138,6 +140,8 @@ pub struct Site {
     pub packages: std::path::PathBuf,
     /// Connections to the edge and to the web listener may come inside WebSockets.
     pub websocket: bool,
+    /// Web servers that terminate TLS, and name each caller in `X-Forwarded-For`.
+    pub forwarded_for_from: Vec<ipnet::IpNet>,
 }
 
 /// Handles for building a [`Context`].
@@ -178,7 +182,7 @@ impl Context {
 
     /// Returns true if browsers and programs can be expected to trust the certificate of the public name.
     fn is_trusted(&self) -> bool {
-        self.has_files() || self.public.end_ms().is_some()
+        self.has_files() || self.public.end_ms().is_some() || !self.site.forwarded_for_from.is_empty()
     }
 
     /// IDs of the sessions that this broker carries now.
@@ -197,6 +201,7 @@ impl Context {
             reviews: Arc::new(Semaphore::new(1)),
             exports: Arc::new(Semaphore::new(overload::EXPORTS_MAX)),
             imports: Default::default(),
+            built_in_portal: parking_lot::Mutex::default(),
             downloads: download::Slots::default(),
             hashers: Arc::new(Semaphore::new(login::HASHERS_MAX)),
             overload: edge.as_ref().map_or_else(Arc::default, |edge| edge.overload().clone()),

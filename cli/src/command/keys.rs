@@ -346,10 +346,10 @@ pub(super) async fn create(
 pub(super) fn say_how_to_join(token: &JoinToken, made: &KeyMade, machine: Option<&str>) -> anyhow::Result<()> {
     let name = machine.map(|name| format!(" --name '{}'", name.replace('\'', r"'\''"))).unwrap_or_default();
     output::line(format_args!("on that machine, run: {}{name}", token.command(None)))?;
-    match made.install_url.as_deref() {
-        Some(url) => output::line(output::clean(&format!("or, to install first: {}{name}", token.command(Some(url))))),
-        None => Ok(()),
+    if let Some(url) = made.install_url.as_deref() {
+        output::line(output::clean(&format!("or, to install first: {}{name}", token.command(Some(url)))))?;
     }
+    token.container_hint().map_or(Ok(()), output::line)
 }
 
 /// Prints a response that contains a secret shown only once.

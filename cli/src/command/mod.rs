@@ -94,11 +94,15 @@ use crate::{grammar, install, output};
 pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let global = args.global.with_environment()?;
     match args.command {
+        #[cfg(feature = "broker")]
+        Command::Setup(args) if args.foreground => return Box::pin(install::container::setup(args, global)).await,
+        Command::Join(args) if args.foreground => return Box::pin(install::container::join(args, global)).await,
         Command::Broker(args) => return broker::run(args, &global).await,
         Command::Connector(connector::Command::Run(args)) => return service::connector(&args.config, &global).await,
         Command::Gateway(gateway::Command::Run(file)) => return service::gateway(&file.config, &global).await,
         Command::Agent(agent::Command::Run(file)) => return service::agent(&file.config, &global).await,
         Command::Portal(portal::Command::Run(file)) => return service::portal(&file.config, &global).await,
+        Command::Portal(portal::Command::Attach { dir }) => return portal::attach(&dir, &global).await,
         Command::Kubernetes(command) => return kubernetes::run(command, &global).await,
         Command::Client(command) => {
             return selvedge_client::command::run(command, global.context.as_deref(), &global.logs).await;
@@ -132,6 +136,7 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Setup(args) => install::setup(args).await,
         Command::Join(args) => install::join(args).await,
         Command::Leave(args) => install::leave(args).await,
+        Command::Container(command) => install::container::run(command).await,
         Command::Cluster(command) => cluster::run(command, &global).await,
         #[cfg(feature = "broker")]
         Command::Config(command) => config::run(command, &global).await,

@@ -13,7 +13,7 @@ use crate::{NO, output};
 
 /// The audit directory of the broker that is installed on this machine.
 pub fn installed_journal() -> anyhow::Result<PathBuf> {
-    let file = Path::new(crate::install::BROKER_CONFIG);
+    let file = &crate::install::container::locate_config(Path::new(crate::install::BROKER_CONFIG));
     anyhow::ensure!(file.exists(), "no broker is installed here: name a directory, a signed review, or `--lines FILE`");
     crate::hint::check_access(file)?;
     Ok(selvedge_broker::config::Config::load(file)?.data_dir.join("audit"))

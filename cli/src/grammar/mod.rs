@@ -21,7 +21,7 @@ const GROUPS: [(&str, &str); 7] = [
         "connector broker cluster backup ca config gateway agent portal workload key join-rule kubernetes revoke",
     ),
     ("CONFIGURATION AS CODE", "apply diff get rename delete revision import suggest"),
-    ("OTHER", "context version completions manual demo tour chaos"),
+    ("OTHER", "context container version completions manual demo tour chaos"),
 ];
 /// Released spellings of commands that were renamed: the noun, the old verb and the new one.
 const RENAMED: [(&str, &str, &str); 7] = [

@@ -103,7 +103,7 @@ fn every_command_with_a_result_prints_json() {
     assert_eq!(
         without.map(|(path, _)| path).collect::<Vec<_>>().join(", "),
         "client connect, client nc, client proxy, client run, client up, client page, run, connector run, broker run, \
-         gateway run, agent run, portal run, kubernetes publish, completions, tour"
+         gateway run, agent run, portal run, portal attach, kubernetes publish, completions, tour"
     );
 }
 

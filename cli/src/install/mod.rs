@@ -1,17 +1,21 @@
 //! `selvedge setup` and `selvedge join`: one command gives a machine its identity, its configuration and its service.
 //!
 //! **Invariant:** both can be run again after any failure. They never change a configuration file that exists, and remove
-//! only what the same run created and the cluster cannot know of.
+//! only what the same run created and the cluster cannot know of. With `--foreground`, see [`container`].
 
 mod bbr;
+#[cfg(feature = "broker")]
+mod behind;
 #[cfg(feature = "broker")]
 mod broker;
 #[cfg(feature = "broker")]
 mod checks;
+pub mod container;
 mod files;
 mod join;
 mod laptop;
 mod leave;
+mod portal;
 #[cfg(feature = "broker")]
 mod restore;
 mod service;

@@ -265,7 +265,11 @@ pub fn machine_services() -> Vec<selvedge_broker::ops::doctor::Service> {
         uid: service.uid(),
         is_stopped: has_systemd() && !service.is_active() && run(&["systemctl", "is-enabled", &service.name()]).is_ok(),
     };
-    services.iter().filter(|it| it.config().exists() && it.state().exists()).map(describe).collect()
+    // The built-in portal enrols only when it gets its first application.
+    let is_idle = |it: &Service| {
+        it.role == "portal" && matches!(selvedge_link::state::identity_path(&it.state()).try_exists(), Ok(false))
+    };
+    services.iter().filter(|it| it.config().exists() && it.state().exists() && !is_idle(it)).map(describe).collect()
 }
 
 /// As `sd_booted`.

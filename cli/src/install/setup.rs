@@ -202,7 +202,7 @@ pub async fn setup(args: Setup) -> anyhow::Result<ExitCode> {
 }
 
 /// The host names that the built-in portal serves.
-async fn portal_names(client: &Client) -> anyhow::Result<Vec<String>> {
+pub(super) async fn portal_names(client: &Client) -> anyhow::Result<Vec<String>> {
     let list: ObjectList = client.read("/api/v1/objects", &[]).await?;
     let name = |object| match object {
         Object::PortalGroup(group) if group.name == PortalGroup::BUILT_IN => Some(group.hostname),

@@ -111,6 +111,9 @@ fn current(saved: &[String], advertised: &[String]) -> Vec<String> {
     let names: Vec<String> = advertised.iter().filter_map(|url| name(url)).collect();
     let (mut endpoints, aliases): (Vec<String>, Vec<String>) =
         saved.iter().cloned().partition(|url| names.is_empty() || name(url).is_none_or(|name| names.contains(&name)));
+    if endpoints.iter().any(|url| name(url).is_some_and(|name| names.contains(&name))) {
+        endpoints.retain(|url| !is_local(url));
+    }
     if !aliases.is_empty() {
         for url in advertised {
             if endpoints.iter().all(|other| address(other).ok() != address(url).ok()) {
@@ -121,6 +124,11 @@ fn current(saved: &[String], advertised: &[String]) -> Vec<String> {
         endpoints.extend(aliases);
     }
     endpoints
+}
+
+/// Returns true for an endpoint like the one that `setup --behind` saves for use on the server itself.
+pub(super) fn is_local(endpoint: &str) -> bool {
+    endpoint.starts_with("https://127.0.0.1:")
 }
 
 fn address(endpoint: &str) -> anyhow::Result<String> {
@@ -154,6 +162,8 @@ mod tests {
         let many: Vec<String> = (0..ADDRESSES_MAX).map(|number| format!("https://b{number}.example")).collect();
         assert_eq!(current(&old, &many)[ADDRESSES_MAX - 1], old[0], "it may be a load balancer's name");
         assert_eq!(current(&old, &[]), old, "an earlier build advertises nothing");
+        let behind = ["https://new.example".to_owned(), "https://127.0.0.1:8444".to_owned()];
+        assert_eq!(current(&behind, &advertised), ["https://new.example"]);
         for kept in ["https://new.example:8443", "https://192.0.2.1"] {
             assert_eq!(current(&[kept.to_owned()], &advertised), [kept]);
         }

@@ -23,7 +23,8 @@ const OPTIONS: [(&str, &[&str]); 7] = [
     ("application", &["app"]),
 ];
 /// Commands without a result: services, and commands whose output is another program's data or a narration.
-const WITHOUT_RESULT: [&str; 13] = [
+const WITHOUT_RESULT: [&str; 14] = [
+    "attach",
     "run",
     "up",
     "nc",

@@ -332,6 +332,7 @@ impl Body {
             Self::ChangePasskeys(_) | Self::UseAccount(UseAccount { passkey: 1.., .. }) => 4,
             Self::AcceptInvitation(AcceptInvitation { passkey: Some(key), .. }) if key.has_details() => 4,
             Self::RecordMail(_) => 4,
+            Self::OrderCertificate(order) if order.needs_version_4() => 4,
             Self::RecoverFromTheft(_) | Self::ChangeCa(_) => 4,
             Self::CertificateIssued(it) if it.authority != 0 || it.knows.is_some() || !it.replaces.is_empty() => 4,
             Self::Join(join) if join.authority != 0 || join.knows.is_some() => 4,

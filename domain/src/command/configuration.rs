@@ -63,6 +63,9 @@ impl ApplyPut {
         if matches!(&self.object, Some(spec::Object::Channel(_) | spec::Object::Delegation(_))) {
             return true;
         }
+        if matches!(&self.object, Some(spec::Object::Receiver(it)) if !it.start.is_empty() || !it.headers.is_empty()) {
+            return true;
+        }
         if matches!(&self.object, Some(spec::Object::Receiver(it)) if it.protocol == spec::Protocol::S3 as i32) {
             return true;
         }

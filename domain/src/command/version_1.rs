@@ -521,7 +521,7 @@ structs! {
     Policy { name: String, cedar: String, simulate: bool } + { allow, deny, tests, expires }
     Receiver { name: String, address: String, tls_ca: String, tls_name: String } + {
         protocol, format, tls, tls_certificate, tls_key, framing, token, path, hec, topic, user, password, sasl, lss,
-        filter, drop, hash
+        filter, drop, hash, start, headers
     }
 }
 

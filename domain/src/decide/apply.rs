@@ -332,7 +332,9 @@ fn check_secrets_stay(draft: &Draft, new: &Object, entered: &[SealedField]) -> R
     let (id, leads_elsewhere, what) = match new {
         Object::Receiver(new) => {
             let Some(old) = draft.state.find::<rows::Receiver>(name) else { return Ok(()) };
-            (old.id(), new.leads_elsewhere(&old.spec()), "protocol, address or TLS settings change")
+            let has_same_headers = new.secret_headers().eq(old.spec().secret_headers());
+            let what = if has_same_headers { "protocol, address or TLS settings change" } else { "headers change" };
+            (old.id(), new.leads_elsewhere(&old.spec()), what)
         }
         Object::Directory(new) => {
             let Some(old) = draft.state.find::<rows::Directory>(name) else { return Ok(()) };

@@ -80,6 +80,7 @@ pub(super) fn rewind(draft: &mut Draft, rewind: &RewindTime) -> Result<(), Rejec
     update(draft, |row: &mut WebCertificate| {
         clamp(&mut row.issued_ms);
         shift(&mut row.reserved_until_ms);
+        shift(&mut row.deferred_until_ms);
     });
     draft.set_time(to_ms);
     draft.emit(Event::TimeSet(TimeSet { from_ms, to_ms }));

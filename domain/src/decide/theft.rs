@@ -50,6 +50,7 @@ fn replace_keys(draft: &mut Draft, rotation: &EmergencyRotation) -> Result<(), R
     }
     ca::replace(draft, rotation.expect_revision, &rotation.successor, &rotation.document)?;
     secret::replace_all(draft, &rotation.secret_keys)?;
+    super::web_certificate::cancel_orders(draft);
     let cluster = draft.state.cluster().unwrap_or_default();
     draft.emit(Event::ClusterPut(Cluster { knock_secret: rotation.knock_secret.clone(), ..cluster }));
     Ok(())

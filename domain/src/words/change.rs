@@ -137,6 +137,8 @@ fn phrase(action: &str, target: &str) -> Option<&'static str> {
         "renew" => "renew its certificate",
         "session.cut" if target.starts_with("user/") => "terminate the sessions of {}",
         "session.cut" => "terminate {}",
+        "receiver.dismiss" => "dismiss the rejected records of {}",
+        "receiver.resend" => "start resending rejected records to {}",
         "token.create" => "create token {}",
         "user.accept" => "accept their invitation",
         "user.add" | "user.import" => "invite {}",

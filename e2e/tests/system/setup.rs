@@ -1,6 +1,7 @@
 //! `selvedge setup` and `selvedge join`, on machines without systemd.
 
 mod first_run;
+mod foreground;
 
 use std::io::{BufRead as _, BufReader};
 use std::net::{Ipv4Addr, TcpListener};

@@ -6,6 +6,8 @@ mod linux;
 mod macos;
 #[cfg(not(target_os = "linux"))]
 mod no_probes;
+#[cfg(target_os = "linux")]
+pub mod portal_socket;
 #[cfg(unix)]
 mod unix;
 #[cfg(windows)]

@@ -582,6 +582,13 @@ const RECEIVER: Layout = &[
         "",
         &[
             optional("path", "URL path", Text, "Default: the protocol's standard path"),
+            optional(
+                "headers",
+                "HTTP headers",
+                Pairs(Source::None),
+                "For example, X-Scope-OrgID = security. For a secret, write {token} and enter it as the token",
+            ),
+            optional("start", "Start time", Text, "Skips earlier records. For example, 2030-03-31 (in UTC)"),
             optional("framing", "Syslog framing", Choice(&[("", "Octet counting"), ("newline", "Newlines")]), ""),
             optional(
                 "tls_ca",

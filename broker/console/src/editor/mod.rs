@@ -107,6 +107,9 @@ pub(super) async fn reviewed(
     values: Values,
     mut warnings: Vec<String>,
 ) -> Result<Response, Response> {
+    if values.one("task") == "publish" {
+        return crate::tasks::send(visitor, Form(values)).await;
+    }
     values.admit(&visitor).map_err(Refused::page)?;
     let form = form_of(&visitor, &values)
         .ok_or_else(|| stopped(StatusCode::NOT_FOUND, "Not found", "This form does not exist. Check the URL."))?;

@@ -475,9 +475,11 @@ pub(super) fn receivers(state: &Applied, exporter: &Exporter, broker: &str, now_
             let finding = Finding::new("receiver_behind", format!("{name} from {broker}"), message, next);
             findings.push(finding.since(Some(since_ms)));
         }
-        if delivered.rejected > 0 && exporter.keeps_rejected(name) {
-            let message = format!("log receiver `{name}` rejected {} records of broker `{broker}`", delivered.rejected);
-            let next = "see the runbook SE0203: the records are in a file on that broker";
+        let set_aside = exporter.set_aside(&receiver).ok();
+        if set_aside != Some(0) {
+            let count = set_aside.map_or_else(|| "an unknown number of".to_owned(), |count| count.to_string());
+            let message = format!("log receiver `{name}` rejected {count} records of broker `{broker}`");
+            let next = format!("fix the cause (runbook SE0203), then run `selvedge receiver resend {name}`");
             findings.push(Finding::new("receiver_rejects", format!("{name} from {broker}"), message, next));
         }
     }

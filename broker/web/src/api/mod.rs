@@ -208,6 +208,8 @@ pub(super) fn routes() -> Vec<Described> {
         entry(Read, routes!(review::create)),
         local(entry(Read, routes!(receivers::list))),
         entry(Manage, routes!(receivers::test)),
+        entry(Manage, routes!(receivers::resend)),
+        entry(Manage, routes!(receivers::dismiss)),
         local(entry(Read, routes!(channels::list))),
         entry(Manage, routes!(channels::test)),
         local(entry(Read, routes!(events::watch))),

@@ -13,7 +13,7 @@ use crate::Context;
 
 /// Says so if this broker's advertised address seems to lead nowhere.
 pub(crate) async fn unreachable(context: &Context) -> Option<Finding> {
-    let why = context.edge.as_ref()?.unreachable().await?;
+    let why = context.edge.as_ref()?.unreachable(!context.site.forwarded_for_from.is_empty()).await?;
     let own = context.cluster.state().broker(context.cluster.node())?;
     let message = format!("broker `{}` advertises {}, but {why}", own.name, own.edge);
     let next = "correct `edge.advertise` or `host`, or the DNS record, firewall or load balancer in front of it";

@@ -48,7 +48,8 @@ pub(crate) fn root_key_note(context: &Context, broker: &str) -> Option<String> {
 /// Looks where the setup leaves the key. Also returns whether the file is within its grace period.
 fn root_key(context: &Context, broker: &str) -> Option<(Finding, bool)> {
     let data_dir = context.audit.journal().root().parent()?.to_owned();
-    let paths = [Path::new("/etc/selvedge"), &data_dir, &data_dir.join("node")].map(|dir| dir.join("root.key"));
+    let paths = [Path::new("/etc/selvedge"), Path::new("/var/lib/selvedge"), &data_dir, &data_dir.join("node")]
+        .map(|dir| dir.join("root.key"));
     let (path, file) = paths.iter().find_map(|path| Some((path, path.metadata().ok()?)))?;
     let is_new = file.modified().is_ok_and(|time| time.elapsed().is_ok_and(|age| age < ROOT_KEY_GRACE));
     let message =

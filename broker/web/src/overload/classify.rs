@@ -28,6 +28,7 @@ pub(crate) fn classify(method: &Method, uri: &Uri) -> Option<Work> {
 fn api(route: &str, is_read: bool) -> Option<Work> {
     match route {
         "health" | "cluster" => None,
+        "receivers/resend" => Some(Work::Api),
         "users/export" | "users/import" => Some(Work::Scan),
         "activity" | "audit/search" | "discover" | "flows" | "flows/recorded" | "policies/usage" | "reach/what"
         | "reach/who" | "review" | "simulate" | "suggest" | "totals" | "usage" => Some(Work::Scan),

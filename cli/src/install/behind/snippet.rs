@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use anyhow::{Context as _, bail};
 use selvedge_broker::config::Valid;
-use selvedge_proto::portal_socket::PROXIED_NAME;
+use selvedge_proto::os::portal_socket::PROXIED_NAME;
 
 use super::Server;
 

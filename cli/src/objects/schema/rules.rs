@@ -59,7 +59,7 @@ pub(super) fn of_fields() -> Vec<(&'static str, Value)> {
         ("Hours.zone", text("[A-Za-z][A-Za-z0-9/_+-]*")),
         ("Hours.days[]", text(&format!("({})[. ]*", days.join("|")))),
         ("Expected.to", text(".+:[0-9]+(/(tcp|udp))?")),
-        ("Expected.at", optional("[0-9]{4}.+")),
+        ("Expected.at Receiver.start", optional("[0-9]{4}.+")),
         ("Expected.from", optional(NETWORK)),
         ("Receiver.address", text(&format!(r"({HOST}|{NETWORK}|.*%.*):{PORT}"))),
         ("Receiver.tls_ca Receiver.tls_certificate Directory.ca", optional(r"[\s\S]*-----BEGIN [\s\S]*")),
@@ -166,6 +166,13 @@ pub(super) fn of_definitions() -> Vec<(&'static str, Value)> {
         ("Expected", json!({ "oneOf": subjects })),
         ("Channel", needs(is("type", &["mail"]), both("server", "from"))),
         ("Receiver", needs(has_block("hec"), is("protocol", &["hec"]))),
+        (
+            "Receiver",
+            needs(
+                json!({ "required": ["headers"], "properties": { "headers": { "type": "object", "minProperties": 1 } } }),
+                is("protocol", &["https", "hec", "datadog", "elasticsearch", "otlp"]),
+            ),
+        ),
         ("Receiver", needs(has_block("lss"), is("format", &["lss"]))),
         ("Receiver", needs(is("format", &["slack", "teams", "servicenow"]), is("protocol", &["https"]))),
         ("Receiver", needs(is("protocol", &["kafka"]), has("topic"))),

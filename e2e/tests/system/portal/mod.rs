@@ -94,6 +94,12 @@ impl Front {
 
     /// Enrols a portal unless it has run before, and starts it with more settings.
     fn start(&mut self, name: &str, more: &str) {
+        self.spawn(name, more);
+        wait("the portal", || http_get(self.health, "/readyz").is_some_and(|it| it.starts_with("HTTP/1.1 200")));
+    }
+
+    /// The same, without waiting until it is ready.
+    fn spawn(&mut self, name: &str, more: &str) {
         let (deployment, listen, health) = (&mut self.shop.deployment, self.listen, self.health);
         let (state, config, web) =
             (deployment.path(name), deployment.path(&format!("{name}.toml")), deployment.brokers[0].web.to_string());
@@ -115,7 +121,6 @@ impl Front {
         let settings = format!("state = {state:?}\nlisten = \"{listen}\"\nhealth = \"{health}\"\n{more}");
         std::fs::write(&config, settings).expect("a file");
         deployment.spawn(name, &["portal", "run", "--config", text(&config)]);
-        wait("the portal", || http_get(health, "/readyz").is_some_and(|answer| answer.starts_with("HTTP/1.1 200")));
     }
 
     fn url(&self, hostname: &str, path: &str) -> String {
