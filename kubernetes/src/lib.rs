@@ -4,6 +4,7 @@
 
 mod events;
 pub mod publisher;
+pub mod rollout;
 pub mod secret;
 mod services;
 

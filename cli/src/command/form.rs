@@ -16,9 +16,7 @@ use selvedge_broker::config::Valid;
 use selvedge_broker::node::{self, InitOptions};
 use selvedge_client::command::host_name;
 use selvedge_kubernetes::secret::Secret;
-use selvedge_link::enrol;
-use selvedge_link::login::Server;
-use selvedge_proto::https;
+use selvedge_proto::{https, tls};
 use serde::de::IgnoredAny;
 use serde_json::Value;
 use tokio::time::sleep;
@@ -108,17 +106,53 @@ async fn attempt(args: &Form, config: &Valid, secret: &Secret) -> anyhow::Result
     let domain = args.trust_domain.as_deref().filter(|_| is_first);
     let domain = domain.with_context(|| format!("the Secret `{name}` has no `pin` yet"))?;
     for endpoint in &args.endpoint {
-        // No key has this pin, but only a server that speaks TLS is refused for it: a load balancer alone is not.
-        let answer =
-            Server::pinned(address(endpoint)?, [0; 32].into()).ask::<Value>("/enrol/v1/site", &Value::Null).await;
-        let is_there = matches!(answer, Err(enrol::Error::Web(https::Error::WrongCluster { .. })));
-        ensure!(
-            !is_there,
-            "a cluster answers at {endpoint}: put its `pin` and an owner's `token` into the Secret `{name}`"
-        );
+        // Nothing secret is sent, and the response can only prevent a new cluster.
+        let response =
+            https::post_trusting(&address(endpoint)?, tls::unverified_web_client()?, "/enrol/v1/site", "{}").await;
+        let advice = format!("put its `pin` and an owner's `token` into the Secret `{name}`");
+        match Probe::of(response) {
+            Probe::NoCluster => {}
+            Probe::Cluster => anyhow::bail!("a cluster answers at {endpoint}: {advice}"),
+            Probe::Unclear(why) => ensure!(
+                values.get("create").is_some_and(|value| value == "true"),
+                "cannot tell whether a cluster is at {endpoint} ({why}): if so, {advice}; if not, set the key `create` of that Secret to `true`"
+            ),
+        }
     }
     save_root_key(&node::init(config, &InitOptions::new(domain))?, &root_key(config))?;
     hand_over(config, secret).await
+}
+
+/// What an endpoint's response to `/enrol/v1/site` shows. Its certificate shows nothing: a proxy may terminate TLS.
+enum Probe {
+    Cluster,
+    /// Nothing listens, or another site does.
+    NoCluster,
+    Unclear(String),
+}
+
+impl Probe {
+    fn of(response: Result<(u16, Vec<u8>), https::Error>) -> Self {
+        let (status, body) = match response {
+            Ok(response) => response,
+            // A broker completes the handshake for any name.
+            Err(https::Error::Unreachable { .. } | https::Error::Handshake { .. }) => return Self::NoCluster,
+            Err(error) => return Self::Unclear(error.to_string()),
+        };
+        let json = serde_json::from_slice::<Value>(&body).ok();
+        let has = |field: &str| json.as_ref().is_some_and(|json| json.get(field).is_some());
+        // From a broker that refuses the request, or is too old to know it.
+        let is_problem = ["code", "title", "detail", "status"].into_iter().all(has);
+        // From a proxy whose brokers may be down. Cloudflare has statuses of its own.
+        let is_temporary = matches!(status, 429 | 502..=504 | 520..=530);
+        if status == 200 && has("public_url") {
+            Self::Cluster
+        } else if is_problem || is_temporary {
+            Self::Unclear(format!("HTTP status {status}"))
+        } else {
+            Self::NoCluster
+        }
+    }
 }
 
 /// Where the root key is until the Secret has it.
@@ -170,4 +204,29 @@ async fn join(args: &Form, config: &Valid, client: &Client) -> anyhow::Result<()
 fn address(endpoint: &str) -> anyhow::Result<String> {
     let url = Url::parse(endpoint)?;
     Ok(format!("{}:{}", url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or(443)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn probe(status: u16, body: &str) -> Probe {
+        Probe::of(Ok((status, body.as_bytes().to_vec())))
+    }
+
+    #[test]
+    fn another_site_is_not_a_cluster() {
+        for (status, body) in [(200, "<html>"), (200, "{}"), (302, ""), (404, r#"{"code": 404}"#), (501, "")] {
+            assert!(matches!(probe(status, body), Probe::NoCluster), "{status} {body}");
+        }
+    }
+
+    #[test]
+    fn a_broker_or_a_proxy_that_may_hide_one_prevents_a_second_cluster() {
+        assert!(matches!(probe(200, r#"{"public_url": "https://access.example.com"}"#), Probe::Cluster));
+        let old = r#"{"code": "not_found", "title": "not found", "detail": "no such path", "status": 404}"#;
+        for found in [probe(404, old), probe(502, ""), Probe::of(Err(https::Error::TimedOut("a:443".to_owned())))] {
+            assert!(matches!(found, Probe::Unclear(_)));
+        }
+    }
 }

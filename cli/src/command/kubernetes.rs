@@ -3,11 +3,18 @@
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use selvedge_client::command::joining;
-use selvedge_kubernetes::publisher;
+use selvedge_kubernetes::{publisher, rollout};
+use tokio::time::{Instant, sleep};
 
 use crate::args::Global;
+use crate::output;
+
+/// How long `check-upgrade` waits for a broker that is only restarting.
+const READY_TIMEOUT: Duration = Duration::from_secs(45);
+const READY_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
@@ -18,6 +25,12 @@ pub enum Command {
     #[cfg(feature = "broker")]
     /// Make the broker of this pod a member of a cluster, creating it if need be; for a StatefulSet's init container
     Form(super::form::Form),
+    /// Fail if a rolling update would stop a broker while another is down; for a Helm hook
+    CheckUpgrade {
+        /// The brokers' StatefulSet, in the namespace of this pod or of the kubeconfig's context
+        #[arg(value_name = "NAME")]
+        stateful_set: String,
+    },
 }
 
 #[derive(Debug, clap::Args)]
@@ -43,5 +56,26 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
         }
         #[cfg(feature = "broker")]
         Command::Form(args) => super::form::run(args, global).await,
+        Command::CheckUpgrade { stateful_set } => check_upgrade(&stateful_set).await,
     }
+}
+
+async fn check_upgrade(stateful_set: &str) -> anyhow::Result<ExitCode> {
+    let deadline = Instant::now() + READY_TIMEOUT;
+    loop {
+        let is_last = Instant::now() >= deadline;
+        match rollout::blocking_pods(stateful_set).await {
+            Ok(down) if down.is_empty() => break,
+            Ok(down) if is_last => anyhow::bail!(
+                "an upgrade now would stop another broker, and could lose the quorum; first repair or replace the pods \
+                 that are not ready: {} (see docs/how-to/run-on-kubernetes.md#upgrade)",
+                down.join(", ")
+            ),
+            Err(error) if is_last || matches!(error, selvedge_kubernetes::Error::NoApi(_)) => return Err(error.into()),
+            // A new Role takes a moment to apply.
+            _ => sleep(READY_INTERVAL).await,
+        }
+    }
+    output::line("no pod blocks a rolling update")?;
+    Ok(ExitCode::SUCCESS)
 }

@@ -3,6 +3,20 @@ Shared by the three charts, which link to this file. A `workload` argument is a 
 such as `(list . "broker")`.
 */}}
 
+{{- define "selvedge.name" -}}
+{{ .Values.fullnameOverride | default .Release.Name }}
+{{- end }}
+
+{{/* Subcharts with one name would overwrite each other's objects. `.Release` is the only map that they share. */}}
+{{- define "selvedge.claimName" -}}
+{{- $key := printf "selvedge/%s" (include "selvedge.name" .) -}}
+{{- $owner := get .Release $key | default .Chart.Name -}}
+{{- if ne $owner .Chart.Name -}}
+  {{- fail (printf "the subcharts `%s` and `%s` give their objects the same name: set `fullnameOverride` for one of them" .Chart.Name $owner) -}}
+{{- end -}}
+{{- $_ := set .Release $key .Chart.Name -}}
+{{- end }}
+
 {{- define "selvedge.selector" -}}
 {{- $ := first . -}}
 app.kubernetes.io/name: {{ $.Chart.Name }}
@@ -21,7 +35,7 @@ app.kubernetes.io/managed-by: {{ $.Release.Service }}
 {{/* The metadata of the object that has the release's name. */}}
 {{- define "selvedge.metadata" -}}
 {{- $ := first . -}}
-name: {{ $.Release.Name | quote }}
+name: {{ include "selvedge.name" $ | quote }}
 namespace: {{ $.Release.Namespace | quote }}
 labels:
   {{- include "selvedge.labels" . | nindent 2 }}
@@ -58,6 +72,7 @@ annotations:
 {{- end }}
 
 {{- define "selvedge.serviceAccount" -}}
+{{- include "selvedge.claimName" (first .) -}}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -65,10 +80,48 @@ metadata:
 automountServiceAccountToken: false
 {{- end }}
 
-{{/* What all pods have in common. */}}
+{{/* Takes the root context, a component and a name: an empty Secret that the pods fill in, and that outlives the release. */}}
+{{- define "selvedge.keptSecret" -}}
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ last . | quote }}
+  namespace: {{ (first .).Release.Namespace | quote }}
+  labels:
+    {{- include "selvedge.labels" (initial .) | nindent 4 }}
+  annotations:
+    helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Delete=false,Prune=false
+type: Opaque
+{{- end }}
+
+{{/* Takes the metadata of a service account, as YAML, and the one rule of its Role. */}}
+{{- define "selvedge.role" -}}
+{{- $account := first . | fromYaml -}}
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  {{- first . | nindent 2 }}
+rules:
+  - {{ set (last .) "apiGroups" (list "") | toJson }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  {{- first . | nindent 2 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ quote $account.name }}}
+subjects:
+  - {kind: ServiceAccount, name: {{ quote $account.name }}, namespace: {{ quote $account.namespace }}}
+{{- end }}
+
 {{- define "selvedge.pod" -}}
-serviceAccountName: {{ .Release.Name | quote }}
-{{- /* A Service named selvedge-broker would set SELVEDGE_BROKER_PORT, which is refused as an unknown setting. */}}
+serviceAccountName: {{ include "selvedge.name" . | quote }}
+{{ include "selvedge.podSettings" . }}
+{{- end }}
+
+{{/* What all pods have in common. */}}
+{{- define "selvedge.podSettings" -}}
+{{- /* A Service named selvedge-broker would set SELVEDGE_BROKER_PORT, which is refused as an unknown setting. */ -}}
 enableServiceLinks: false
 {{- range $field := list "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" }}
 {{- with get $.Values $field }}
@@ -224,7 +277,7 @@ join:
 {{- define "selvedge.joiningVolumes" -}}
 - name: config
   configMap:
-    name: {{ .Release.Name | quote }}
+    name: {{ include "selvedge.name" . | quote }}
 - name: state
   emptyDir: {medium: Memory, sizeLimit: 16Mi}
 {{ include "selvedge.tokenVolume" . }}
@@ -246,8 +299,14 @@ join:
 {{- define "selvedge.joinRule" -}}
 kind: JoinRule
 name: {{ .Values.join.rule }}
-issuer: ISSUER            # kubectl get --raw /.well-known/openid-configuration
-keys: {file: jwks.json}   # kubectl get --raw /openid/v1/jwks >jwks.json
+issuer: ISSUER   # kubectl get --raw /.well-known/openid-configuration
 audience: {{ .Values.join.audience }}
-claims: {namespace: {{ .Release.Namespace }}, service_account: {{ .Release.Name }}}
+claims: {namespace: {{ .Release.Namespace }}, service_account: {{ include "selvedge.name" . }}}
+{{- end }}
+
+{{- define "selvedge.joinRuleKeys" -}}
+Brokers fetch the signing keys from a public issuer, as on EKS, GKE and AKS, and follow their rotation.
+Only if they cannot, as with https://kubernetes.default.svc.cluster.local, add `keys: {file: jwks.json}`:
+
+  kubectl get --raw /openid/v1/jwks >jwks.json
 {{- end }}

@@ -5,6 +5,8 @@ image:
   tag: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
+# The name of the objects and the service account; that of the release if empty. Subcharts of one chart need different ones.
+fullnameOverride: ""
 
 cluster:
   # Create the cluster. If false, join the one whose `pin` and `token` are in the Secret.
@@ -57,6 +59,8 @@ storage:
   # The default class if empty.
   className: ""
 
+# Refuse an upgrade or rollback that would stop a broker while another is down.
+upgradeCheck: true
 # How long a stopping broker waits for sessions that cannot move.
 drainSeconds: 20
 # More settings of broker.toml, such as {acme: {agree_to_terms: true}}.

@@ -5,6 +5,8 @@ image:
   tag: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
+# The name of the objects and the service account; that of the release if empty. Subcharts of one chart need different ones.
+fullnameOverride: ""
 
 join:
   # Required: HOST:PORT of the brokers.

@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shutil
 import subprocess
 import tempfile
 import tomllib
@@ -63,7 +64,7 @@ class Charts(unittest.TestCase):
         for chart in REQUIRED:
             values = yaml.safe_load((folder(chart) / "values.yaml").read_text())
             schema = json.loads((folder(chart) / "values.schema.json").read_text())
-            self.assertEqual({*values, "global"}, set(schema["properties"]))
+            self.assertEqual({*values, "enabled", "global"}, set(schema["properties"]))
             for name in values:
                 self.assertRegex(page, f"`{name}[`.]")
 
@@ -123,11 +124,52 @@ class Charts(unittest.TestCase):
                 self.assertTrue(container["securityContext"]["readOnlyRootFilesystem"])
 
     def test_only_the_init_container_of_a_broker_has_a_token_for_the_api(self):
-        objects = render("broker")
+        objects = render("broker", upgradeCheck=False)
         (account,), (pod,) = of_kind("ServiceAccount", objects), pods(objects)
         self.assertIs(account["automountServiceAccountToken"], False)
         self.assertIn("kubernetes-api", json.dumps(pod["spec"]["initContainers"]))
         self.assertNotIn("kubernetes-api", json.dumps(pod["spec"]["containers"]))
+
+    def test_only_portals_with_acme_get_a_secret_and_only_challenges_on_the_port_reach_unready_pods(self):
+        self.assertEqual(of_kind("Role", render("portal")), [])
+        for hook in [[], ["/hook"]]:
+            objects = render("portal", tlsSecrets=[], config={"acme": {"agree_to_terms": True, "dns_hook": hook}})
+            (secret,), (role,), (service,), (config,) = (of_kind(kind, objects) for kind in ["Secret", "Role", "Service", "ConfigMap"])
+            self.assertEqual(tomllib.loads(config["data"]["portal.toml"])["acme_secret"], secret["metadata"]["name"])
+            self.assertEqual([rule["resourceNames"] for rule in role["rules"]], [[secret["metadata"]["name"]]])
+            self.assertEqual("publishNotReadyAddresses" in service["spec"], not hook)
+
+    def test_the_charts_can_be_subcharts_of_one(self):
+        def template(name_of):
+            common = {"enabled": True, "image": {"repository": "registry.example.com/selvedge"}}
+            values = {f"selvedge-{chart}": {**own, **common, "fullnameOverride": name_of(chart)} for chart, own in REQUIRED.items()}
+            arguments = [TOOLS / "helm/run", "template", "umbrella", parent, "--values", "-"]
+            return subprocess.run(arguments, input=json.dumps(values), capture_output=True, text=True)
+
+        with tempfile.TemporaryDirectory() as parent:
+            Path(parent, "Chart.yaml").write_text("{apiVersion: v2, name: parent, version: 1.0.0}")
+            for chart in REQUIRED:
+                shutil.copytree(folder(chart), Path(parent, "charts", folder(chart).name))
+            self.assertIn("set `fullnameOverride`", template(lambda _: "").stderr)
+            done = template(lambda chart: chart)
+        self.assertEqual(done.returncode, 0, done.stderr)
+        names = [(found["kind"], found["metadata"]["name"]) for found in yaml.safe_load_all(done.stdout) if found]
+        self.assertEqual(len(names), len(set(names)))
+        self.assertEqual([line for line in done.stdout.splitlines() if "umbrella" in line and "/instance:" not in line], [])
+
+    def test_the_join_rule_in_the_notes_has_no_fixed_keys(self):
+        for chart in ["connector", "portal"]:
+            notes = helm(["install", "--dry-run=client", "one"], chart, {"fullnameOverride": "two"}).stdout.split("NOTES:")[1]
+            rule = yaml.safe_load(notes.split("\n\n")[1])
+            self.assertEqual(rule["claims"], {"namespace": "access", "service_account": "two"})
+            self.assertNotIn("keys", rule)
+
+    def test_the_examples_for_clouds_reach_every_load_balancer(self):
+        for cloud in ["eks", "gke", "aks"]:
+            for chart, count in [("broker", 4), ("portal", 1)]:
+                values = yaml.safe_load((ROOT / f"deploy/helm/examples/{cloud}-{chart}.yaml").read_text())
+                public = [found for found in of_kind("Service", render(chart, **values)) if found["spec"].get("type") == "LoadBalancer"]
+                self.assertEqual([found["metadata"]["annotations"] for found in public], [values["service"]["annotations"]] * count)
 
     def test_a_controller_for_some_namespaces_has_permissions_only_there(self):
         objects = render("connector", domain="k8s.example.com", publish={"enabled": True, "namespaces": ["a", "b"]})

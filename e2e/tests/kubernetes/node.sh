@@ -4,7 +4,7 @@
 NODE_ADDRESS=198.51.100.1
 POD_NETWORK=10.244.0.0/24
 SERVICE_NETWORK=10.96.0.0/16
-VOLUMES=10
+VOLUMES=16
 
 # The kubelet writes kernel settings that hold for the whole machine. It gets copies of those, and the real ones are read-only.
 # Only those below `net` belong to this run's network namespace.

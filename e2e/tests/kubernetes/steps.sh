@@ -3,7 +3,7 @@
 # shellcheck disable=SC2317 # `step` and `eventually` call functions by name
 . "$ROOT/e2e/tests/packages/common.sh"
 . "$ROOT/e2e/tests/kubernetes/node.sh"
-for name in kubernetes/root/bin containerd/root/usr/bin coredns etcd helm jq umoci; do PATH="$TOOLS/$name:$PATH"; done
+for name in kubernetes/root/bin containerd/root/usr/bin coredns etcd helm jq pebble umoci; do PATH="$TOOLS/$name:$PATH"; done
 unset "${!SELVEDGE_@}" "${!XDG_@}" "${!HELM_@}"
 export PATH="$WORK/bin:$PATH" HOME="$WORK/user" TMPDIR="$WORK/node" KUBECONFIG="$WORK/user/kubeconfig"
 VERSION="$(selvedge --version | awk '{ print $2 }')"
@@ -31,11 +31,11 @@ events() { kubectl --namespace docs get events --field-selector "involvedObject.
 restarts() { kubectl --namespace "$1" get pods --output json | jq '[.items[].status.containerStatuses[].restartCount] | "\(add) restarts"'; }
 segment() { selvedge get segments -o yaml >segments.yaml && if grep -q "$1" segments.yaml; then echo '[exists]'; else echo '[absent]'; fi; }
 wiki_as() { printf 'GET / HTTP/1.0\r\n\r\n' | timeout 20 selvedge client nc --state "$1" "$WIKI" 80; }
-pod_ids() { kubectl --namespace selvedge get pods --output json | jq -r '.items[].metadata.uid'; }
+pod_ids() { kubectl --namespace selvedge get pods --selector app.kubernetes.io/component=broker --output json | jq -r '.items[].metadata.uid'; }
 new_pods() { echo "$(pod_ids | grep -cvxFf old.pods) new"; }
 certificate() {
   openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 90 -subj "/CN=$1.example.com" \
-    -addext "subjectAltName=DNS:$1.example.com,DNS:*.$1.example.com" -keyout "$1.key" -out "$1.crt" 2>/dev/null
+    -addext "subjectAltName=DNS:$1.example.com,DNS:*.$1.example.com" -keyout "$1.key" -out "$1.crt" "${@:2}" 2>/dev/null
 }
 
 # One session of Ann's to an application that echoes. It is never opened again, so each echo proves that it has lasted.
@@ -161,6 +161,24 @@ helm_upgrade_rolls_the_brokers_while_a_session_continues() {
   expect '"0 restarts"' restarts selvedge
 }
 
+an_upgrade_stops_no_broker_while_another_is_down() {
+  generation() { kubectl --namespace selvedge get statefulset selvedge --output 'jsonpath=[{.metadata.generation}]'; }
+  local before
+  before="$(generation)"
+  kubectl --namespace selvedge set image pod/selvedge-0 broker=registry.example.com/busybox:1
+  kubectl --namespace selvedge wait pod/selvedge-0 --for condition=Ready=false --timeout 90s
+  pod_ids >old.pods
+  sed -i 's/sessions: 40000/sessions: 41000/' brokers.yaml
+  expect 'not ready: selvedge-0' helm upgrade selvedge ./selvedge-broker-*.tgz --namespace selvedge -f brokers.yaml
+  expect "$before" generation
+  selvedge user create carol
+  kubectl --namespace selvedge delete job selvedge-check --cascade=foreground
+  follow OnDelete
+  roll_out selvedge statefulset/selvedge
+  expect '3 new' new_pods
+  echoes 'after the repair'
+}
+
 the_disruption_budget_protects_the_quorum() {
   evict() {
     kubectl create --raw "/api/v1/namespaces/selvedge/pods/$1/eviction" -f - \
@@ -223,6 +241,46 @@ a_portal_joins_and_presents_the_service() {
   load_balancer selvedge-portal selvedge-portal apps.example.com wiki.apps.example.com
   roll_out selvedge-portal deployment/selvedge-portal
   eventually 'the wiki' curl -sS --max-time 5 --cacert apps.crt https://wiki.apps.example.com/index.html
+}
+
+portal_pods_order_each_certificate_once_and_are_not_ready_without() {
+  portals() { kubectl --namespace selvedge-portal "$@"; }
+  upgrade() { helm upgrade selvedge-portal ./selvedge-portal-*.tgz --namespace selvedge-portal -f portals.yaml -f acme.yaml --set "replicas=$1"; }
+  stop_all() { upgrade 0 && eventually 'No resources' portals get pods; }
+  addresses() { portals get pods --output 'jsonpath={.items[*].status.podIP}'; }
+  every_pod_serves() {
+    roll_out selvedge-portal deployment/selvedge-portal
+    for address in $(addresses); do
+      eventually 'the wiki' curl -sS --max-time 5 --cacert issuer.crt --connect-to "::$address:8443" https://wiki.apps.example.com/index.html
+    done
+  }
+  certificate ca -addext basicConstraints=CA:FALSE
+  echo "$NODE_ADDRESS ca.example.com" >>"$WORK/node/public.hosts"
+  portals create configmap ca --from-file ca.crt
+  cat >acme.yaml <<END
+tlsSecrets: []
+config: {acme: {agree_to_terms: true, directory: "https://ca.example.com:14000/dir", ca: /ca/ca.crt}}
+extraVolumes: [{name: ca, configMap: {name: ca}}]
+extraVolumeMounts: [{name: ca, mountPath: /ca}]
+END
+  stop_all
+  upgrade 1
+  eventually 'cannot obtain a certificate' portals logs deployment/selvedge-portal
+  eventually 'no valid certificate' curl -sS --max-time 3 "http://$(addresses):8090/readyz"
+  expect 0/1 portals get pods
+
+  jq --null-input --arg at "$NODE_ADDRESS" '{pebble: {listenAddress: "\($at):14000", managementListenAddress: "\($at):15000",
+    certificate: "ca.crt", privateKey: "ca.key", tlsPort: 443, httpPort: 80, retryAfter: {authz: 1, order: 1}}}' >pebble.json
+  PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=0 daemon pebble -config pebble.json -dnsserver "$NODE_ADDRESS:53"
+  eventually 200 curl -sS --cacert ca.crt -o issuer.crt -w '%{http_code}' https://ca.example.com:15000/roots/0
+  upgrade 2
+  every_pod_serves
+  stop_all
+  upgrade 3
+  every_pod_serves
+  expect '[2]' echo "[$(grep -c 'Issued certificate' "$WORK/logs/pebble.log")]"
+  expect Forbidden portals get secret apps-tls --as system:serviceaccount:selvedge-portal:selvedge-portal
+  upgrade 1
 }
 
 a_second_release_joins_the_first() {
@@ -325,6 +383,51 @@ a_release_with_only_the_required_values_survives_a_reinstallation() {
   SELVEDGE_TOKEN="$(secret token)" eventually '[frankfurt-0:voter frankfurt-1:voter]' members
 }
 
+only_a_cluster_at_the_public_url_prevents_a_new_one() {
+  install() {
+    helm install "$1" ./selvedge-broker-*.tgz --namespace "$1" --create-namespace --set resources=null \
+      --set "image.repository=registry.example.com/selvedge,region=frankfurt,cluster.trustDomain=example.com,publicUrl=$2,replicas=$3"
+  }
+  log_of() { kubectl --namespace "$1" logs "$1-0" --container form; }
+  certificate www
+  echo "$NODE_ADDRESS www.example.com" >>"$WORK/node/public.hosts"
+  echo 404 >site.status
+  python3 "$ROOT/e2e/tests/kubernetes/other_site.py" "$NODE_ADDRESS" &
+  eventually 'Error code: 404' curl -sS --max-time 3 --cacert www.crt --data '' https://www.example.com
+  install site https://www.example.com 2
+  eventually 'created the cluster' log_of site
+  roll_out site statefulset/site
+
+  # The other broker is all that is left of this cluster, and has no quorum.
+  kubectl --namespace site patch secret site-cluster --type merge --patch '{"data": null}'
+  kubectl --namespace site delete persistentvolumeclaim/data-site-0 pod/site-0
+  eventually 'a cluster answers at https://site-pods' log_of site
+  helm uninstall site --namespace site
+
+  install twin https://access.example.com 1
+  eventually 'a cluster answers at https://access.example.com' log_of twin
+  helm uninstall twin --namespace twin
+
+  echo 503 >site.status
+  install proxy https://www.example.com 1
+  eventually 'cannot tell whether a cluster' log_of proxy
+  block sh stringData | sed s/selvedge/proxy/g | bash -e
+  eventually 'created the cluster' log_of proxy
+  helm uninstall proxy --namespace proxy
+}
+
+the_released_chart_upgrades_with_its_values() {
+  mkdir released
+  git -C "$ROOT" -c safe.directory='*' archive d7d5ee2 deploy/helm docs/alerts.yaml | tar -x -C released
+  helm install old released/deploy/helm/selvedge-broker --namespace old --create-namespace --wait --timeout 3m \
+    --set "image.repository=registry.example.com/selvedge,image.tag=$VERSION,resources.requests.cpu=10m" \
+    --set region=frankfurt,cluster.trustDomain=example.com,replicas=1
+  helm upgrade old ./selvedge-broker-*.tgz --namespace old --reuse-values
+  expect check-upgrade helm get hooks old --namespace old
+  roll_out old statefulset/old
+  expect 'a member already' kubectl --namespace old logs old-0 --container form
+}
+
 keep_logs() {
   kubectl get pods,persistentvolumeclaims,events --all-namespaces --output wide >"$WORK/logs/objects.log" 2>&1 || true
   cp -rL /var/log/pods "$WORK/logs/" || true
@@ -365,9 +468,11 @@ step prune_leaves_the_published_segment_alone
 step the_service_disappears_with_its_annotation
 step kubectl_reaches_the_api_server_through_selvedge
 step helm_upgrade_rolls_the_brokers_while_a_session_continues
+step an_upgrade_stops_no_broker_while_another_is_down
 step the_disruption_budget_protects_the_quorum
 step a_portal_joins_and_presents_the_service
 step prometheus_has_data_for_every_panel
+step portal_pods_order_each_certificate_once_and_are_not_ready_without
 step a_pod_runs_a_command_with_access
 step a_broker_whose_volume_was_deleted_comes_back
 step all_brokers_restart_at_once_even_if_the_kubelet_opens_their_keys_to_the_group
@@ -379,4 +484,6 @@ step restarted_connectors_leave_nothing_behind
 step a_controller_for_one_namespace_publishes_only_there
 step deleting_the_join_rule_cuts_sessions
 step a_release_with_only_the_required_values_survives_a_reinstallation
+step only_a_cluster_at_the_public_url_prevents_a_new_one
+step the_released_chart_upgrades_with_its_values
 finish

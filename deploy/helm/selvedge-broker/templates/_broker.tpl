@@ -1,10 +1,10 @@
 {{- define "broker.secret" -}}
-{{ .Values.cluster.secret | default (printf "%s-cluster" .Release.Name) }}
+{{ .Values.cluster.secret | default (printf "%s-cluster" (include "selvedge.name" .)) }}
 {{- end }}
 
 {{/* The DNS name of a broker's own Service, with {n} for its number. */}}
 {{- define "broker.innerHost" -}}
-{{ .Release.Name }}-{n}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{ include "selvedge.name" . }}-{n}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
 {{- define "broker.host" -}}
@@ -13,7 +13,7 @@
 
 {{/* HOST:PORT of the Service that leads to every ready broker. */}}
 {{- define "broker.service" -}}
-{{ .Release.Name }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:{{ .Values.port }}
+{{ include "selvedge.name" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:{{ .Values.port }}
 {{- end }}
 
 {{- define "broker.check" -}}

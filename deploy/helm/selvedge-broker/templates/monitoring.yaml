@@ -25,7 +25,7 @@ spec:
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ .Release.Name }}-dashboard
+  name: {{ include "selvedge.name" . }}-dashboard
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "selvedge.labels" $broker | nindent 4 }}

@@ -3,7 +3,7 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}-pods
+  name: {{ include "selvedge.name" . }}-pods
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "selvedge.labels" $broker | nindent 4 }}
@@ -36,7 +36,7 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ $.Release.Name }}-{{ $n }}
+  name: {{ include "selvedge.name" $ }}-{{ $n }}
   namespace: {{ $.Release.Namespace | quote }}
   labels:
     {{- include "selvedge.labels" $broker | nindent 4 }}
@@ -52,7 +52,7 @@ spec:
   publishNotReadyAddresses: true
   selector:
     {{- include "selvedge.selector" $broker | nindent 4 }}
-    statefulset.kubernetes.io/pod-name: {{ $.Release.Name }}-{{ $n }}
+    statefulset.kubernetes.io/pod-name: {{ include "selvedge.name" $ }}-{{ $n }}
   ports:
     - {name: tls, port: {{ $.Values.port }}, targetPort: tls}
 {{- end }}

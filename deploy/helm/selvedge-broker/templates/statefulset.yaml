@@ -14,8 +14,8 @@ metadata:
   {{- include "selvedge.metadata" $broker | nindent 2 }}
 spec:
   replicas: {{ .Values.replicas }}
-  serviceName: {{ .Release.Name }}-pods
-  {{- /* A broker is ready only with a quorum, so after an outage none may wait for another. Upgrades still take one at a time. */}}
+  serviceName: {{ include "selvedge.name" . }}-pods
+  {{- /* A broker is ready only with a quorum, so after an outage none may wait for another. See upgrade-check.yaml for the price. */}}
   podManagementPolicy: Parallel
   {{- /* Connectors and clients attach to a restarted broker before the next one stops. */}}
   minReadySeconds: 10
@@ -42,6 +42,8 @@ spec:
             - --create
             - --trust-domain={{ .Values.cluster.trustDomain }}
             - --endpoint=https://{{ include "broker.service" . }}
+            {{- /* Also finds brokers that are not ready, as after the loss of the quorum. */}}
+            - --endpoint=https://{{ include "selvedge.name" . }}-pods.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:8443
             {{- with .Values.publicUrl }}
             - --endpoint={{ . }}
             {{- end }}
@@ -74,7 +76,7 @@ spec:
       volumes:
         - name: config
           configMap:
-            name: {{ .Release.Name | quote }}
+            name: {{ include "selvedge.name" . | quote }}
         {{- /* Only for the init container: it can read the owner's token. */}}
         - name: kubernetes-api
           projected:

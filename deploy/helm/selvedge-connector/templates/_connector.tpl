@@ -9,7 +9,7 @@
 {{- define "connector.permissions" -}}
 {{- $ := first . -}}
 {{- $kind := empty (last .) | ternary "ClusterRole" "Role" -}}
-{{- $name := printf "%s:%s" $.Release.Namespace $.Release.Name -}}
+{{- $name := printf "%s:%s" $.Release.Namespace (include "selvedge.name" $) -}}
 {{- $metadata := dict "name" $name "labels" (include "selvedge.labels" (list $ "controller") | fromYaml) -}}
 {{- with last . }}{{ $_ := set $metadata "namespace" . }}{{ end -}}
 apiVersion: rbac.authorization.k8s.io/v1
@@ -26,5 +26,5 @@ metadata:
   {{- toYaml $metadata | nindent 2 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: {{ $kind }}, name: {{ quote $name }}}
 subjects:
-  - {kind: ServiceAccount, name: {{ $.Release.Name | quote }}, namespace: {{ $.Release.Namespace | quote }}}
+  - {kind: ServiceAccount, name: {{ include "selvedge.name" $ | quote }}, namespace: {{ $.Release.Namespace | quote }}}
 {{- end }}

@@ -4,7 +4,7 @@
 apiVersion: apps/v1
 kind: Deployment
 metadata:
-  name: {{ .Release.Name }}-controller
+  name: {{ include "selvedge.name" . }}-controller
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "selvedge.labels" $controller | nindent 4 }}

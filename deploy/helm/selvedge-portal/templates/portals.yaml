@@ -28,6 +28,9 @@ spec:
       {{- include "selvedge.pod" . | nindent 6 }}
       {{- include "selvedge.spread" $portal | nindent 6 }}
       {{- include "selvedge.gracePeriod" . | nindent 6 }}
+      {{- if .Values.config.acme }}
+      automountServiceAccountToken: true
+      {{- end }}
       containers:
         - name: portal
           {{- include "selvedge.container" . | nindent 10 }}

@@ -9,6 +9,10 @@ metadata:
   {{- end }}
 spec:
   {{- include "selvedge.serviceType" .Values.service | nindent 2 }}
+  {{- if and .Values.config.acme (not .Values.config.acme.dns_hook) }}
+  {{- /* A portal is ready only with a certificate, for which the CA must reach it. */}}
+  publishNotReadyAddresses: true
+  {{- end }}
   selector:
     {{- include "selvedge.selector" $portal | nindent 4 }}
   ports:

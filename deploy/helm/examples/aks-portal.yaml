@@ -1,0 +1,5 @@
+# Azure Kubernetes Service. Never run in a real cloud.
+service:
+  annotations:
+    # In minutes; the default is 4.
+    service.beta.kubernetes.io/azure-load-balancer-tcp-idle-timeout: "30"
