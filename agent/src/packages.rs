@@ -16,7 +16,10 @@ const KNOWN_MAX: usize = 16_384;
 const DATABASE_BYTES_MAX: u64 = 256 << 20;
 /// What changes with each installation.
 const DPKG: [&str; 2] = ["/var/lib/dpkg/status", "/var/lib/dpkg/info"];
-const RPM: [&str; 3] = ["/var/lib/rpm/rpmdb.sqlite", "/var/lib/rpm/rpmdb.sqlite-wal", "/var/lib/rpm/Packages"];
+/// The same for RPM's formats: SQLite, Berkeley DB, and SUSE's NDB.
+const RPM_FILES: [&str; 4] = ["rpmdb.sqlite", "rpmdb.sqlite-wal", "Packages", "Packages.db"];
+/// Where RPM's database may be. A system that has moved it does not always leave a link at the first path.
+const RPM_DIRS: [&str; 3] = ["/var/lib/rpm", "/usr/lib/sysimage/rpm", "/usr/share/rpm"];
 
 /// What a package has installed at a path.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,19 +39,18 @@ pub(super) struct Packages(Mutex<HashMap<Question, Vec<Installed>>>);
 impl Packages {
     /// The packages that claim a path. RPM is asked only about the host, because that runs a program on its database.
     pub(super) fn of(&self, root: &Root, is_host: bool, path: &str) -> Vec<Installed> {
-        let stamps = |paths: &[&str]| -> Vec<Stamp> {
-            paths.iter().filter_map(|path| stamp(&root.place(path.as_ref())?)).collect()
-        };
-        let (of_dpkg, mut of_rpm) = (stamps(&DPKG), if is_host { stamps(&RPM) } else { Vec::new() });
-        // Reading the database touches its log.
-        of_rpm.iter_mut().filter(|stamp| stamp[2] == 0).for_each(|stamp| *stamp = Stamp::default());
-        let key = ([&of_dpkg[..], &of_rpm].concat(), path.to_owned());
+        let mut stamps: Vec<Stamp> = DPKG.iter().filter_map(|path| stamp(&root.place(Path::new(path))?)).collect();
+        let database = if is_host { rpm_database(|path| stamp(&root.place(path)?)) } else { None };
+        stamps.extend(database.iter().flat_map(|(_, stamps)| stamps));
+        let key = (stamps, path.to_owned());
         if let Some(known) = self.0.lock().get(&key) {
             return known.clone();
         }
         let mut found = dpkg(root, path).unwrap_or_default();
-        if found.is_empty() && !of_rpm.is_empty() {
-            found = rpm(path).unwrap_or_default();
+        if found.is_empty()
+            && let Some((dir, _)) = database
+        {
+            found = rpm(dir, path).unwrap_or_default();
         }
         let mut known = self.0.lock();
         if known.len() > KNOWN_MAX {
@@ -98,10 +100,20 @@ fn dpkg(root: &Root, path: &str) -> Option<Vec<Installed>> {
     Some(claims.into_iter().map(installed).collect())
 }
 
-fn rpm(path: &str) -> Option<Vec<Installed>> {
+/// The directory of RPM's database, and the state of its files.
+fn rpm_database(stamp_of: impl Fn(&Path) -> Option<Stamp>) -> Option<(&'static str, Vec<Stamp>)> {
+    RPM_DIRS.into_iter().find_map(|dir| {
+        let stamps = RPM_FILES.iter().filter_map(|name| stamp_of(&Path::new(dir).join(name)));
+        // Reading the database touches its empty log.
+        let stamps: Vec<Stamp> = stamps.filter(|stamp| stamp[2] != 0).collect();
+        (!stamps.is_empty()).then_some((dir, stamps))
+    })
+}
+
+fn rpm(dir: &str, path: &str) -> Option<Vec<Installed>> {
     let format = "[%{=NAME} %{=VERSION}-%{=RELEASE} %{FILEDIGESTS} %{FILENAMES}\n]";
     let mut rpm = Command::new("rpm");
-    rpm.args(["--dbpath", "/var/lib/rpm", "--query", "--queryformat", format, "--file", path]).stdin(Stdio::null());
+    rpm.args(["--dbpath", dir, "--query", "--queryformat", format, "--file", path]).stdin(Stdio::null());
     let output = rpm.output().inspect_err(|error| tracing::warn!(%error, "cannot run `rpm`")).ok()?;
     let installed = |line: &str| match line.splitn(4, ' ').collect::<Vec<_>>()[..] {
         [package, version, digest, file]
@@ -112,4 +124,25 @@ fn rpm(path: &str) -> Option<Vec<Installed>> {
         _ => None,
     };
     Some(String::from_utf8_lossy(&output.stdout).lines().filter_map(installed).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_rpm_database_is_found_in_every_format_and_place() {
+        for (dir, name) in [
+            ("/var/lib/rpm", "Packages"),
+            ("/var/lib/rpm", "Packages.db"),
+            ("/usr/lib/sysimage/rpm", "Packages.db"),
+            ("/usr/share/rpm", "rpmdb.sqlite"),
+        ] {
+            let file = Path::new(dir).join(name);
+            // Every other file is empty.
+            let found = rpm_database(|path| Some([1, 1, i64::from(path == file), 1, 1]));
+            assert_eq!(found, Some((dir, vec![[1; 5]])));
+        }
+        assert_eq!(rpm_database(|_| None), None);
+    }
 }
