@@ -2,9 +2,6 @@
 # A Selvedge connector on Debian or Ubuntu. Edit the first two files; see docs/how-to/deploy-with-cloud-init.md.
 # Do not put the provisioning key here: programs on the machine and the cloud's API can read user data.
 
-package_update: true
-packages: [ca-certificates, curl]
-
 write_files:
   - path: /etc/selvedge/install.env
     permissions: "0644"
@@ -81,6 +78,12 @@ write_files:
       # Installs the binary, and enrols if /etc/selvedge/print-key exists.
       set -euo pipefail
       . /etc/selvedge/install.env
+      # At first boot, automatic updates can hold the lock, or the network may not be ready.
+      attempts=1
+      until apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install --yes ca-certificates curl; do
+        if ((attempts++ == 30)); then exit 1; fi
+        sleep 10
+      done
       download=$(mktemp)
       curl --fail --silent --show-error --location --proto '=https' --retry 10 --retry-connrefused \
         --output "$download" "$BINARY_URL"

@@ -20,7 +20,7 @@ from cfnlint.decode import cfn_yaml
 
 ROOT = Path(__file__).resolve().parents[2]
 DEPLOY = ROOT / "deploy"
-PAGES = [ROOT / "docs/how-to/deploy-on-aws.md", ROOT / "docs/how-to/deploy-with-cloud-init.md"]
+PAGES = sorted(ROOT.glob("docs/how-to/deploy-*.md"))
 # The name of each role's AWS templates.
 STACKS = {"gateway": "gateway", "connector": "connectors"}
 DNS_PORT = 53
@@ -227,9 +227,9 @@ def load_cloud_init(role):
     programs = [file["path"] for file in document["write_files"] if file["permissions"] == "0755"]
     for program, *_ in document["runcmd"]:
         expect(program in programs, where, f"runcmd runs {program}, which is not written as an executable")
-    if role == "gateway":
-        expect({"nftables", "iproute2"} <= set(document["packages"]), where, "nftables or iproute2 is not installed")
     script = "\n".join(files[program] for program in programs)
+    if role == "gateway":
+        expect(re.search(r"install .* iproute2 nftables", script), where, "nftables or iproute2 is not installed")
     expect_same(re.findall(r"^(\w+)=", files["/etc/selvedge/install.env"], re.M), re.findall(r"\$([A-Z]\w+)", script),
                 where, "declared and used variables of install.env")
     return Machine(where, files, script)
@@ -294,6 +294,7 @@ def check_machine(binary, role, machine):
             result = run("bash", "-n", text=text)
             expect(result.returncode == 0 and not result.stderr, where, f"bash -n on {path}: {result.stderr.strip()}")
     check_commands(binary, where, script)
+    expect(not re.search(r"^(?!until ).*(dnf|apt-get|zypper) install", script, re.M), where, "an installation is not retried")
 
     # The commented-out example of a pair has to be valid too.
     with_pair = re.sub(r"^# (?=\[pair\]|\w+ = )", "", files[config_path], flags=re.M)

@@ -280,7 +280,12 @@ Resources:
 
                     # Workloads may send to every port of this machine, so nothing else should listen.
                     systemctl mask --now sshd.service
-                    dnf install --assumeyes nftables iproute
+                    # At first boot, the SSM agent's update can lock RPM or empty its cache.
+                    attempts=1
+                    until dnf install --assumeyes nftables iproute; do
+                      if ((attempts++ == 30)); then exit 1; fi
+                      sleep 10
+                    done
                     echo 'net.ipv4.ip_forward = 0' >/etc/sysctl.d/99-selvedge-gateway.conf
                     sysctl --load /etc/sysctl.d/99-selvedge-gateway.conf
 
