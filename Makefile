@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo tour test test-system test-interop test-long test-packages test-compose test-kubernetes test-desktops chaos fuzz docs dist verify fix bench bench-agent bench-audit bench-client bench-cluster bench-gateway bench-overload bench-policy bench-portal bench-scale bench-session
+.PHONY: help demo tour test test-system test-interop test-long test-packages test-compose test-kubernetes test-desktops test-clouds chaos fuzz docs dist verify fix bench bench-agent bench-audit bench-client bench-cluster bench-gateway bench-overload bench-policy bench-portal bench-scale bench-session
 
 help: ## List these commands
 	@sed -n 's/^\([a-z-]*\): ## \(.*\)/\1|\2/p' $(MAKEFILE_LIST) | while IFS='|' read -r name text; do printf '  make %-15s %s\n' "$$name" "$$text"; done
@@ -58,6 +58,10 @@ test-compose: ## Run the compose files and the set-ups behind web servers, as th
 test-kubernetes: ## Install the Helm charts on a Kubernetes node, as the docs say; needs root
 	@scripts/bootstrap
 	@scripts/test-kubernetes
+
+test-clouds: ## Validate the Terraform modules, apply those for AWS to moto, and run their boot scripts; needs root
+	@scripts/bootstrap
+	@scripts/test-clouds
 
 test-desktops: ## Run the Windows client under Wine against real clusters, link the macOS ones, and test their installer
 	@scripts/bootstrap

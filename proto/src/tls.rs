@@ -253,7 +253,7 @@ pub fn pinned_web_client(pin: Pin, time: &TimeSource) -> Result<ClientConfig, Er
 }
 
 /// Connects to a web listener without authenticating it: only for public documents that carry their own proof.
-pub(crate) fn unverified_web_client() -> Result<ClientConfig, Error> {
+pub fn unverified_web_client() -> Result<ClientConfig, Error> {
     web_client(PinVerifier::accepting_anyone(), &system_time())
 }
 
