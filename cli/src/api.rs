@@ -246,7 +246,7 @@ impl Client {
                         Error::Refused { status: 429 | 500.., detail, .. } => tried.push((shown(endpoint), detail)),
                         refused => return Err(refused),
                     },
-                    Err(error) => tried.push((shown(endpoint), cause(&error))),
+                    Err(error) => tried.push((shown(endpoint), error.why)),
                 }
             }
             if !throttle.wait().await {
@@ -338,7 +338,7 @@ impl Client {
                         refused @ Error::Refused { status: 429, .. } => shed = Some(refused),
                         refused => return Err(refused),
                     },
-                    Err(error) => tried.push((shown(endpoint), cause(&error))),
+                    Err(error) => tried.push((shown(endpoint), error.why)),
                 }
             }
             if !throttle.wait().await {
@@ -368,8 +368,8 @@ impl Client {
         }
         let response = match self.send(throttle, request).await {
             Ok(response) => response,
-            Err(error) if error.is_connect() => return Attempt::NotReached(cause(&error)),
-            Err(error) => return Attempt::Unknown(cause(&error)),
+            Err(error) if error.is_unsent => return Attempt::NotReached(error.why),
+            Err(error) => return Attempt::Unknown(error.why),
         };
         let status = response.status();
         if !status.is_success() {
@@ -394,7 +394,7 @@ impl Client {
     }
 
     /// Sends an attempt; inside a WebSocket if something other than the broker answers the TLS handshake.
-    async fn send(&self, throttle: &mut Throttle, request: RequestBuilder) -> reqwest::Result<Response> {
+    async fn send(&self, throttle: &mut Throttle, request: RequestBuilder) -> Result<Response, NoResponse> {
         let (http, request) = request.build_split();
         let mut request = request?;
         let url = request.url();
@@ -406,15 +406,21 @@ impl Client {
                 let copy = request.try_clone().expect("bodies are not streamed");
                 let error = match throttle.send(RequestBuilder::from_parts(http, copy)).await {
                     Err(error) if http_client::is_tls_failure(&error) => error,
-                    outcome => return outcome,
+                    outcome => return Ok(outcome?),
                 };
-                let Ok(bridge) = Box::pin(Bridge::open(web.clone(), self.pin)).await else { return Err(error) };
+                let bridge =
+                    Box::pin(Bridge::open(web.clone(), self.pin)).await.map_err(|second| match second.kind() {
+                        std::io::ErrorKind::ConnectionRefused => {
+                            NoResponse { why: second.to_string(), is_unsent: true }
+                        }
+                        _ => NoResponse::from(error),
+                    })?;
                 BRIDGES.lock().await.entry(web).or_insert(bridge).address()
             }
         };
         let url = request.url_mut();
         url.set_ip_host(bridge.ip()).and(url.set_port(Some(bridge.port()))).expect("an endpoint has a host");
-        throttle.send(RequestBuilder::from_parts(self.direct.clone(), request)).await
+        Ok(throttle.send(RequestBuilder::from_parts(self.direct.clone(), request)).await?)
     }
 
     fn request(&self, method: Method, url: Url) -> RequestBuilder {
@@ -425,6 +431,18 @@ impl Client {
         });
         let http = if local { &self.direct } else { &self.http };
         http.request(method, url).bearer_auth(self.token.reveal())
+    }
+}
+
+struct NoResponse {
+    why: String,
+    /// The broker cannot have received the request.
+    is_unsent: bool,
+}
+
+impl From<reqwest::Error> for NoResponse {
+    fn from(error: reqwest::Error) -> Self {
+        Self { why: cause(&error), is_unsent: error.is_connect() }
     }
 }
 

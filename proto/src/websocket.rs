@@ -99,6 +99,10 @@ pub(crate) async fn open(stream: TcpStream, web: &str, listener: Listener) -> io
         .header(SEC_WEBSOCKET_KEY, STANDARD.encode(rand::random::<[u8; 16]>()))
         .body(Empty::<Bytes>::new());
     let response = sender.send_request(request.map_err(io::Error::other)?).await.map_err(io::Error::other)?;
+    if matches!(response.status(), StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT) {
+        let why = "a web server or proxy answers, but cannot reach the broker: check that the broker is running";
+        return Err(io::Error::new(io::ErrorKind::ConnectionRefused, why));
+    }
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         let status = response.status().as_u16();
         return Err(io::Error::other(format!(

@@ -60,10 +60,15 @@ EOF
 field() { python3 -c 'import json, sys; print(json.load(sys.stdin)[sys.argv[1]])' "$1"; }
 visit() { printf 'GET / HTTP/1.0\r\n\r\n' | outside timeout 20 selvedge client nc wiki.internal 8080 --state ann; }
 
+# browse USER URL
+browse() {
+  outside "$(tool playwright-core)" "${root:?}/e2e/tests/login/accounts.js" "$(tool chromium)" "$1.passkey" passkey "$@" >page.txt
+}
+
 # publish CLI...
 publish() {
   eventually "$@" cluster status
-  "$@" user create ann@example.com --group sales
+  "$@" user create ann@example.com --group sales | grep -o 'https://.*/login/invitation.*' >invitation
   "$@" app add wiki.internal:8080 --allow sales --web wiki.example.com
 }
 
@@ -73,18 +78,38 @@ check_from_outside() {
   eventually outside curl -fsSL https://access.example.com/console
   "$@" key create --kind device --target ann@example.com --json >key.json
   says '^device@access.example.com:443/' field join_token <key.json
-  rm -rf ann
+  rm -rf ann laptop login.log ./*.passkey
   outside selvedge client enrol --web access.example.com:443 --code "$(field secret <key.json)" --state ann
   eventually says 'hello from the wiki' visit
   eventually says 'session.open.*"source":"192.0.2.2"' "$@" audit show --json
-  eventually says '^30' outside curl -sS -o /dev/null -w '%{http_code}' -H 'Accept: text/html' https://wiki.example.com
+  eventually says '^401' outside curl -sS -o /dev/null -w '%{http_code}' https://wiki.example.com
+  browse ann@example.com "$(<invitation)"
+  APPLICATION='hello from the wiki' eventually browse ann@example.com https://wiki.example.com/
+}
+
+check_scim() {
+  local token url=https://access.example.com/scim/v2/Users
+  token="$(outside selvedge directory create staff --json | field token)"
+  says "^[Ll]ocation: $url/" outside curl -isS $url -H "Authorization: Bearer $token" -H 'Content-Type: application/scim+json' \
+    -d '{"schemas": ["urn:ietf:params:scim:schemas:core:2.0:User"], "userName": "bob@example.com"}'
+}
+
+check_administrators_sign_in() {
+  local cli=(outside env "SELVEDGE_HOME=$PWD/laptop" BROWSER=true selvedge)
+  browse boss "$(selvedge user create boss --owner | grep -o 'https://.*/login/invitation.*')"
+  "${cli[@]}" login https://access.example.com &>login.log &
+  eventually grep 'login?request=' login.log
+  browse boss "$(grep -om1 'https://.*/login?request=.*' login.log)"
+  wait $!
+  says bob@example.com "${cli[@]}" user list
+  "${cli[@]}" logout
 }
 
 # Only the web server can say who calls, and it has to.
 check_forwarded_addresses() {
   local url=https://access.example.com/api/v1/cluster
   says 'X-Forwarded-For' curl -ksS --connect-to ::127.0.0.1:8443 $url
-  says '401' curl -ksS --connect-to ::127.0.0.1:8444 -H 'X-Forwarded-For: 203.0.113.9' $url
+  says 'forwarded_for_from' curl -ksS --connect-to ::127.0.0.1:8444 -H 'X-Forwarded-For: 203.0.113.9' $url
   says 'admin_from' curl -ksS --connect-to ::127.0.0.1:8443 -H 'X-Forwarded-For: 127.0.0.1, 203.0.113.9' $url
   outside ip address replace 192.0.2.9/24 dev eth0
   says 'admin_from' outside curl -sS --interface 192.0.2.9 -H 'X-Forwarded-For: 127.0.0.1' $url
@@ -105,16 +130,16 @@ join_second_broker() {
 # on_the_host SERVER MODE
 on_the_host() {
   step "$1, $2"
-  local broker=(selvedge broker --config /etc/selvedge/broker.toml)
+  rm -f broker.log
   selvedge setup access.example.com --behind "$1" --tls "$2" --connector "${wiki:?}:8080" | save_snippet
   # Administration works before the web server does.
-  start broker "${broker[@]}"
+  start broker env SELVEDGE_BROKER_WEB_ADMIN_FROM=127.0.0.1,192.0.2.0/30 selvedge broker --config /etc/selvedge/broker.toml
   publish selvedge
   selvedge setup access.example.com --behind "$1" | save_snippet
-  stop_all
   "start_$1"
   eventually curl -fsS https://blog.example.com
-  start broker env SELVEDGE_BROKER_WEB_ADMIN_FROM=127.0.0.1,192.0.2.0/30 "${broker[@]}"
+  [[ $2 == terminate ]] || eventually grep 'obtained a certificate' broker.log
+  if grep 'cannot obtain a certificate' broker.log; then fail "the broker ordered too early"; fi
   mkdir -p /run/selvedge-portal /var/lib/selvedge-portal
   eventually outside selvedge cluster status
   selvedge health >health.txt || true
@@ -124,8 +149,13 @@ on_the_host() {
   check_from_outside outside selvedge
   eventually from_page $page 'selvedge health'
   says fingerprint\|TLS outside env SELVEDGE_PIN="$(printf '%064d' 0)" selvedge cluster status
+  check_scim
+  check_administrators_sign_in
   [[ $2 == passthrough ]] || check_forwarded_addresses
   [[ $* != 'nginx terminate' ]] || join_second_broker
+  kill -KILL "${running[0]}"
+  running=("${running[@]:1}")
+  [[ $2 == passthrough ]] || eventually says 'cannot reach the broker' outside selvedge cluster status
   stop_all
   rm -rf /etc/selvedge /var/lib/selvedge* /run/selvedge-portal "${SELVEDGE_HOME:?}"
 }

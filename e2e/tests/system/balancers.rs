@@ -154,7 +154,7 @@ fn administration_works_through_a_web_server_that_terminates_tls() {
     for (options, expected) in [
         ("--interface 127.0.0.1", "unauthenticated"),
         ("--interface 127.0.0.9 -H X-Forwarded-For:127.0.0.1", "admin_from"),
-        ("--interface 127.0.0.9 -H X-Forwarded-For:127.0.0.1 --connect-to :::8443", "admin_from"),
+        ("--interface 127.0.0.9 -H X-Forwarded-For:127.0.0.1 --connect-to :::8443", "forwarded_for_from"),
         ("--connect-to :::8443", "X-Forwarded-For"),
     ] {
         let words = format!("-ksS --noproxy * https://b1.brokers.test/api/v1/cluster {options}");

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::net::TcpListener;
 use tokio::task::{JoinHandle, JoinSet};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 
 use super::{Failure, Target, Way};
@@ -18,6 +18,7 @@ use crate::tls;
 use crate::websocket::Listener;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Further connections are closed.
 const CONNECTIONS_MAX: usize = 128;
 
@@ -58,7 +59,11 @@ impl Drop for Bridge {
 
 async fn serve(listener: TcpListener, way: Way, web: String) {
     let mut connections = JoinSet::new();
-    while let Ok((mut near, _)) = listener.accept().await {
+    loop {
+        let Ok((mut near, _)) = listener.accept().await else {
+            sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
         while connections.try_join_next().is_some() {}
         if connections.len() < CONNECTIONS_MAX {
             let (way, web) = (way.clone(), web.clone());

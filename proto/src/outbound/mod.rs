@@ -164,7 +164,11 @@ pub async fn connect<T, F: Future<Output = io::Result<T>>>(
             Err(failure) if failure.may_be_inspection() && target.behind.is_some() => failure,
             outcome => return outcome,
         };
-        Box::pin(wrapped.attempt(target, handshake)).await.map_err(|_| failure)
+        Box::pin(wrapped.attempt(target, handshake)).await.map_err(|second| match second {
+            // The first failure is only about the certificate of a web server whose broker is down.
+            Failure::Connect(error) if error.kind() == io::ErrorKind::ConnectionRefused => Failure::Connect(error),
+            _ => failure,
+        })
     };
     let Some(proxy) = Proxy::of(target.address) else { return without_proxy.await };
     let with_proxy = Box::pin(through(&proxy, target, handshake));

@@ -5,7 +5,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +22,8 @@ use super::listener::{CONNECTIONS_MAX, CONNECTIONS_PER_PREFIX_MAX, refused};
 const IDLE_AFTER: Duration = Duration::from_secs(2);
 /// Evicted connections that may finish their requests; each further one aborts the oldest.
 pub(super) const FINISHING_MAX: usize = 256;
+/// The source of a proxy's connections while their caller is unknown. It has no limit of its own.
+pub(super) const PROXIES: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
 /// A listener's connections.
 #[derive(Clone, Default)]
@@ -61,7 +63,7 @@ impl Connections {
         table.last_id += 1;
         let id = table.last_id;
         table.by_prefix.entry(prefix).or_default().insert(id, activity.clone());
-        Connection { all: self.clone(), prefix, id, activity }
+        Connection { all: self.clone(), prefix: Mutex::new(prefix), id, activity }
     }
 }
 
@@ -89,7 +91,8 @@ impl Table {
     }
 
     fn next_to_evict(&self, newcomer: IpAddr, now: Instant) -> Option<(IpAddr, u64)> {
-        let prefixes = if self.by_prefix.get(&newcomer).is_some_and(|own| own.len() >= CONNECTIONS_PER_PREFIX_MAX) {
+        let is_full = self.by_prefix.get(&newcomer).is_some_and(|own| own.len() >= CONNECTIONS_PER_PREFIX_MAX);
+        let prefixes = if is_full && newcomer != PROXIES {
             self.by_prefix.range(newcomer..=newcomer)
         } else if self.len >= CONNECTIONS_MAX {
             self.by_prefix.range::<IpAddr, _>(..)
@@ -110,12 +113,26 @@ impl Table {
 /// A connection's entry, until it is dropped.
 pub(super) struct Connection {
     all: Connections,
-    prefix: IpAddr,
+    /// Locked after the table.
+    prefix: Mutex<IpAddr>,
     id: u64,
     activity: watch::Sender<Activity>,
 }
 
 impl Connection {
+    /// Counts a proxy's connection towards the limit of the caller that it now serves.
+    pub(super) fn assign_to(&self, caller: IpAddr) {
+        let mut table = self.all.0.lock();
+        let mut own = self.prefix.lock();
+        let Some(activity) = table.remove(*own, self.id) else { return };
+        *own = prefix(caller);
+        if let Some((prefix, id)) = table.next_to_evict(*own, Instant::now()) {
+            table.evict(prefix, id);
+        }
+        table.len += 1;
+        table.by_prefix.entry(*own).or_default().insert(self.id, activity);
+    }
+
     /// Counts a request as running until the result is dropped.
     pub(super) fn begin_request(&self) -> Running {
         self.activity.send_modify(|activity| {
@@ -157,7 +174,7 @@ impl Connection {
 impl Drop for Connection {
     fn drop(&mut self) {
         let mut table = self.all.0.lock();
-        table.remove(self.prefix, self.id);
+        table.remove(*self.prefix.lock(), self.id);
         table.finishing.remove(&self.id);
     }
 }
@@ -236,6 +253,20 @@ mod tests {
         assert_eq!(open.len(), CONNECTIONS_PER_PREFIX_MAX + FINISHING_MAX);
         drop(open);
         assert!(all.0.lock().finishing.is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_proxys_connections_count_towards_their_callers() {
+        let all = Connections::default();
+        let open: Vec<Connection> = (0..CONNECTIONS_PER_PREFIX_MAX + 2).map(|_| all.add(PROXIES)).collect();
+        assert!(evicted(&open).is_empty());
+        open[0].assign_to([198, 51, 100, 1].into());
+        for connection in &open[1..] {
+            connection.assign_to(OFFICE.into());
+        }
+        assert_eq!(evicted(&open), [1]);
+        drop(open);
+        assert_eq!(all.0.lock().len, 0);
     }
 
     #[tokio::test(start_paused = true)]

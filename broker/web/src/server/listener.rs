@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::pin::{Pin, pin};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
@@ -26,7 +26,7 @@ use tower::ServiceExt as _;
 use super::acme;
 use super::certificate::{CHECK_INTERVAL, Certificates};
 use super::drain::Lent;
-use super::eviction::{Connection, Connections, FINISHING_MAX};
+use super::eviction::{Connection, Connections, FINISHING_MAX, PROXIES};
 use super::metrics::{CONNECTIONS, CONNECTIONS_REFUSED_TOTAL};
 use super::tunnel::Tunnels;
 use crate::overload::pace_handshake;
@@ -76,7 +76,9 @@ impl Web {
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
         let _ = context.certificates.set(certificates.clone());
         tasks.spawn(stop.clone().run_until_cancelled_owned(acme::keep(context.clone())));
+        tasks.spawn(stop.clone().run_until_cancelled_owned(super::front::probe(context.clone())));
         let server = Server {
+            reached: context.site.reached.clone(),
             public: context.public.clone(),
             port: address.port(),
             proxies: context.site.forwarded_for_from.as_slice().into(),
@@ -111,6 +113,7 @@ impl Web {
 
 struct Server {
     port: u16,
+    reached: Arc<OnceLock<()>>,
     proxies: Arc<[IpNet]>,
     public: Arc<acme::Public>,
     overload: Arc<Overload>,
@@ -151,19 +154,26 @@ impl Server {
         let Ok(permit) = self.connections.clone().try_acquire_owned() else {
             return refused("cap");
         };
-        let Some(place) = self.prefixes.take(prefix(source.ip()), CONNECTIONS_PER_PREFIX_MAX + EVICTED_MAX) else {
+        if self.reached.get().is_none() && stream.local_addr().is_ok_and(|local| local.port() == self.port) {
+            let _ = self.reached.set(());
+        }
+        let proxies = self.proxies.clone();
+        let is_proxy = self.is_from_proxy(&stream, source);
+        let prefix_max = if is_proxy { CONNECTIONS_MAX } else { CONNECTIONS_PER_PREFIX_MAX };
+        // Apart from the proxy's neighbours, such as the CLI on loopback.
+        let counted_as = if is_proxy { PROXIES } else { source.ip() };
+        let Some(place) = self.prefixes.take(prefix(counted_as), prefix_max + EVICTED_MAX) else {
             return refused("prefix_cap");
         };
         let acceptor = TlsAcceptor::from(self.certificates.with(self.public.clone()));
         let (router, tunnels, stop) = (self.router.clone(), self.tunnels.clone(), self.stop.clone());
         let overload = self.overload.clone();
-        let proxies = self.is_from_proxy(&stream, source).then(|| self.proxies.clone());
-        let entry = Arc::new(self.evictable.add(source.ip()));
+        let entry = Arc::new(self.evictable.add(counted_as));
         self.tasks.spawn(async move {
             let _held = (permit, place, Open::new());
             let serving = async {
                 pace_handshake(&overload, source.ip()).await;
-                connection(stream, source, proxies, acceptor, router, tunnels, &entry, &stop).await;
+                connection(stream, source, proxies, is_proxy, acceptor, router, tunnels, &entry, &stop).await;
             };
             tokio::select! {
                 () = serving => {}
@@ -186,7 +196,8 @@ impl Server {
 async fn connection(
     stream: TcpStream,
     source: SocketAddr,
-    proxies: Option<Arc<[IpNet]>>,
+    proxies: Arc<[IpNet]>,
+    is_proxy: bool,
     acceptor: TlsAcceptor,
     router: Router,
     tunnels: Option<Tunnels>,
@@ -209,18 +220,25 @@ async fn connection(
     let service = hyper::service::service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
         asked.send_replace(());
         let running = tracked.begin_request();
-        let caller = match &proxies {
-            Some(proxies) => {
-                forwarded::caller(request.headers(), proxies).map(|ip| SocketAddr::new(ip, FORWARDED_PORT))
-            }
-            None => Some(source),
+        let caller = if is_proxy {
+            let caller = forwarded::caller(request.headers(), &proxies);
+            caller.map(|ip| SocketAddr::new(ip, FORWARDED_PORT)).ok_or(forwarded::MISSING)
+        } else if !proxies.is_empty() && request.headers().contains_key("x-forwarded-for") {
+            // Otherwise all its callers would pass for the web server, whose address may be privileged.
+            Err("a web server must connect to `listen`, from an address in `web.forwarded_for_from`")
+        } else {
+            Ok(source)
         };
         let unrouted = match caller {
-            Some(caller) => {
+            Ok(caller) => {
+                // With HTTP/2, a proxy carries many callers on one connection.
+                if is_proxy && !is_http2 {
+                    tracked.assign_to(caller.ip());
+                }
                 request.extensions_mut().insert(Source(caller));
                 tunnels.as_ref().filter(|_| !is_http2).and_then(|tunnels| tunnels.accept(&mut request, caller))
             }
-            None => Some(Problem::invalid(forwarded::MISSING).into_response()),
+            Err(why) => Some(Problem::invalid(why).into_response()),
         };
         let (parts, body) = request.into_parts();
         let (body, rest) = Lent::new(body);

@@ -138,7 +138,7 @@ impl Behind {
             ))
         } else if let Some(acme) = &config.acme {
             output::line(format_args!(
-                "Then restart the broker, so that it orders its certificate at once from {}, under that CA's terms.",
+                "As soon as a connection comes through it, the broker orders its certificate from {}, under that CA's terms.",
                 acme.directory
             ))
         } else {
