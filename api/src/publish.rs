@@ -10,13 +10,15 @@ use crate::machines::PortalList;
 const NO_PORTAL: &str = "this broker's server has no usable portal. Run `sudo selvedge setup NAME` there again, which \
     adds one, and finalise any upgrade; or add a portal group, then a portal with `selvedge portal create`";
 
+const NO_CERTIFICATE: &str = "the portal has no certificate yet: it cannot use the broker's key file or external ACME \
+    account. In its `portal.toml`, add `[[certificates]]` with `certificate` and `key` files that its user can read, or \
+    `[acme]`. Then run `sudo systemctl restart selvedge-portal`, or restart its container";
+
 /// A portal that shares a broker's server and port.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct BuiltInPortal {
     /// The portal group that it is in, or joins once that exists.
     pub group: String,
-    /// The default host name of that group's start page.
-    pub start_page: String,
     /// The public port, unless it is 443.
     pub port: Option<u16>,
     /// The server's host name.
@@ -49,9 +51,8 @@ impl Publication {
         let (group, is_new) = choose_group(&application.portal_group, existing, portals.built_in.as_ref())?;
         let built_in = portals.built_in.as_ref().filter(|portal| portal.group.eq_ignore_ascii_case(&group.name));
         let mut notes = vec![format!(
-            "users open {}. In public DNS, point `{hostname}` and the start page `{}` at {}",
+            "users open {}. In public DNS, point `{hostname}` at {}",
             group.origin(&hostname),
-            group.hostname,
             built_in.map_or("the group's portals", |portal| portal.server.as_str())
         )];
         if let Some(portal) = built_in {
@@ -63,12 +64,10 @@ impl Publication {
                 portal.server
             ));
             if portal.is_behind_web_server {
-                notes.push("add both names to the web server's configuration for Selvedge".to_owned());
+                notes.push("add this name to the web server's configuration for Selvedge".to_owned());
             }
             if !portal.has_certificates {
-                notes.push(
-                    "the portal has no certificate: add `[[certificates]]` or `[acme]` to its `portal.toml`".to_owned(),
-                );
+                notes.push(NO_CERTIFICATE.to_owned());
             }
         } else if !portals.portals.iter().any(|portal| portal.group == group.name && !portal.machine.revoked) {
             notes.push(format!("portal group `{}` has no portal: add one with `selvedge portal create`", group.name));
@@ -97,7 +96,7 @@ fn choose_group(
         ([], Some(portal)) => {
             let group = PortalGroup {
                 name: portal.group.clone(),
-                hostname: portal.start_page.clone(),
+
                 port: portal.port.map_or(0, u32::from),
                 ..PortalGroup::default()
             };

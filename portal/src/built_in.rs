@@ -103,8 +103,11 @@ impl BuiltIn {
             let offer = offers.borrow_and_update().clone();
             let Some(Offer { settings, secret }) = offer else { continue };
             if let Some(id) = enrolled_id(config)? {
-                self.status.lock().id = Some(id);
-                return Ok(settings);
+                // The broker must have the ID before a CA checks a name, and gets it with the next response.
+                if self.status.lock().id.replace(id).is_some() {
+                    return Ok(settings);
+                }
+                continue;
             }
             let Some(secret) = secret else { continue };
             let Settings { name, web, .. } = settings;

@@ -59,7 +59,7 @@ impl Signer {
     fn token(&self, site: &Site, hostname: &str, login: &str, visitor: &Visitor) -> Option<HeaderValue> {
         let now_s = unix_ms() / 1_000;
         let mut claims = json!({
-            "iss": site.start(),
+            "iss": site.sign_in_origin(hostname),
             "aud": site.origin(hostname),
             "sub": visitor.user,
             "iat": now_s,

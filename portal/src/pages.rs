@@ -320,7 +320,8 @@ struct SignOut<'a> {
 }
 
 pub(super) fn sign_out(site: &Site) -> Response {
-    html(StatusCode::OK, &SignOut { branding: &site.branding, heading: "Sign out of all applications?" })
+    let heading = if site.has_start_page() { "Sign out of all applications?" } else { "Sign out of this application?" };
+    html(StatusCode::OK, &SignOut { branding: &site.branding, heading })
 }
 
 pub(super) fn signed_out(site: &Site) -> Response {

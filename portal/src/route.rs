@@ -108,6 +108,7 @@ async fn own_page(asked: &mut Asked<'_>, body: &mut Option<Incoming>) -> Result<
     let (path, is_start) = (asked.head.uri.path(), asked.hostname == asked.site.hostname());
     let own = path.strip_prefix(target::OWN).unwrap_or(path);
     let method = if asked.head.method == Method::HEAD { "GET" } else { asked.head.method.as_str() };
+    let signs_in = is_start || !asked.site.has_start_page();
     let response = match (method, own, is_start) {
         ("GET", "style.css", _) => pages::file("text/css; charset=utf-8", asked.site.style.clone()),
         ("GET", "resend.js", _) => pages::file(SCRIPT, include_str!("resend.js")),
@@ -117,15 +118,19 @@ async fn own_page(asked: &mut Asked<'_>, body: &mut Option<Incoming>) -> Result<
         ("GET", "worker.js", false) => pages::file(SCRIPT, "// Leaves every request to the network.\n"),
         ("GET", "jwks.json", _) => pages::file("application/json", jwks::set(asked.site.signing_keys()).to_string()),
         ("GET", "/", true) if path == "/" => pages::start(asked).await?,
-        ("GET", "authorize", true) => sign_in::authorize(asked).await?,
-        ("GET", "signed-in", true) => sign_in::signed_in(asked).await?,
+        ("GET", "authorize", _) if signs_in => sign_in::authorize(asked).await?,
+        ("GET", "signed-in", _) if signs_in => sign_in::signed_in(asked).await?,
         ("GET", "open", true) => sign_in::open(asked).await?,
+        // Another site may have chosen the URL, and the application would take the request for one of its own.
+        ("GET", "open", false) if signs_in => pages::redirect("/"),
         ("GET", "tokens", true) => tokens::list(asked).await?,
         ("POST", "tokens", true) => tokens::create(asked, body).await?,
         ("POST", "revoke-token", true) => tokens::revoke(asked, body).await?,
-        ("GET", "tokens", false) => pages::redirect(&format!("{}{}tokens", asked.site.start(), target::OWN)),
-        ("GET", "sign-out", true) => pages::sign_out(&asked.site),
-        ("POST", "sign-out", true) => sign_in::sign_out(asked).await?,
+        ("GET", "tokens", false) if !signs_in => {
+            pages::redirect(&format!("{}{}tokens", asked.site.start(), target::OWN))
+        }
+        ("GET", "sign-out", _) if signs_in => pages::sign_out(&asked.site),
+        ("POST", "sign-out", _) if signs_in => sign_in::sign_out(asked).await?,
         ("GET", "sign-out", false) => pages::redirect(&format!("{}{}sign-out", asked.site.start(), target::OWN)),
         ("GET", "sign-in", false) => sign_in::begin(asked, &format!("{}done", target::OWN))?,
         ("GET", "granted", false) => sign_in::granted(asked)?,

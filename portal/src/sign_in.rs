@@ -4,12 +4,14 @@
 //! secret is the key of the user's login; if there is no login yet, a broker provides one first. That key signs a grant for
 //! the application's host and the hash, and the browser carries the grant back.
 //!
+//! In a group without a start page, the application's host takes its place, and gets a login that is valid only there.
+//!
 //! Tabs that begin at the same instant each get an attempt. At the start page, they all go on with the one that the browser
 //! stored first, so brokers give them one login.
 //!
 //! **Invariant:** nothing in a URL is of use without a cookie, or once its attempt has succeeded.
 //! **Invariant:** browsers are sent only to a broker's login page and to the group's own host names.
-//! **Invariant:** a host name that is denied and one that does not exist get the same responses.
+//! **Invariant:** with a start page, a host name that is denied and one that does not exist get the same responses.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -64,13 +66,14 @@ pub(super) fn begin(asked: &Asked<'_>, path: &str) -> Result<Response, Problem> 
     let attempt = attempt(asked)?;
     let hash = URL_SAFE_NO_PAD.encode(sha256(&attempt.secret));
     let fields = query(&[("host", &asked.hostname), ("hash", &hash), ("attempt", &attempt.id)]);
-    let authorize = format!("{}{OWN}authorize?{fields}&to=", asked.site.start());
+    let authorize = format!("{}{OWN}authorize?{fields}&to=", asked.site.sign_in_origin(&asked.hostname));
     let encoded = |path: &str| form_urlencoded::byte_serialize(path.as_bytes()).collect::<String>();
     let fits = |path: &&str| encoded(path).len() <= TO_BYTES_MAX;
     let short = [path, path.split('?').next().unwrap_or_default()].into_iter().find(fits).unwrap_or("/");
-    let response = if asked.runs_scripts() {
+    let is_frame = asked.header("sec-fetch-dest").is_some() && !asked.runs_scripts();
+    let response = if asked.runs_scripts() && (asked.site.has_start_page() || short == path) {
         pages::leave(&asked.site, &authorize, &encoded(short), path, TO_BYTES_MAX)
-    } else if short == path || path.len() > cookies::PARKED_BYTES_MAX || asked.header("sec-fetch-dest").is_some() {
+    } else if short == path || path.len() > cookies::PARKED_BYTES_MAX || is_frame {
         // Frames that refresh themselves would fill the browser with cookies.
         pages::redirect(&format!("{authorize}{}", encoded(short)))
     } else {
@@ -91,6 +94,9 @@ pub(super) async fn authorize(asked: &Asked<'_>) -> Result<Response, Problem> {
     else {
         return Err(Problem::Outdated);
     };
+    if !asked.site.has_start_page() && hostname != asked.hostname {
+        return Err(Problem::Outdated);
+    }
     let (own, answer) = match visit(asked, VisitPurpose::List, "").await {
         Err(Problem::SignIn) => return log_in(asked, here, None),
         visited => visited?,
@@ -112,6 +118,9 @@ pub(super) async fn authorize(asked: &Asked<'_>) -> Result<Response, Problem> {
         asked.client(grant.clone().into()).open(host, port, Transport::Tcp).await?;
     }
     let application = application.ok_or(Problem::Busy)?;
+    if !asked.site.has_start_page() {
+        return Ok(back_to(asked, &asked.parameter("to")));
+    }
     let query = query(&[
         ("grant", &URL_SAFE_NO_PAD.encode(grant)),
         ("attempt", &asked.parameter("attempt")),
@@ -132,17 +141,19 @@ fn log_in(asked: &Asked<'_>, next: &str, anew: Option<StepUp>) -> Result<Respons
     let key = URL_SAFE_NO_PAD.encode(Key::of(&attempt.secret).public());
     let (methods, levels) = anew.as_ref().map(|it| (it.methods.join(" "), it.levels.join(" "))).unwrap_or_default();
     let anew = (anew.is_some() || asked.cookies.is_signed_out).to_string();
+    let has_start_page = asked.site.has_start_page();
+    let scoped = if has_start_page { attempt.id.clone() } else { format!("{}@{}", asked.hostname, attempt.id) };
     let query = query(&[
         ("key", &key),
         ("anew", &anew),
         ("methods", &methods),
         ("levels", &levels),
-        ("attempt", &attempt.id),
+        ("attempt", &scoped),
         ("next", next),
     ]);
     let url = format!("{}&{query}", asked.site.login_url());
     let follows_another_tab = !asked.cookies.attempts.is_empty() && asked.parameter(BEGAN) != attempt.id;
-    if follows_another_tab && asked.head.method == Method::GET && asked.runs_scripts() {
+    if has_start_page && follows_another_tab && asked.head.method == Method::GET && asked.runs_scripts() {
         return Ok(pages::wait(&asked.site, &url, here(asked), login_id(asked)));
     }
     Ok(with_attempt(asked, pages::redirect(&url), &attempt))
@@ -185,7 +196,7 @@ pub(super) async fn signed_in(asked: &Asked<'_>) -> Result<Response, Problem> {
         Err(problem) => return Err(problem),
     }
     let mut response = back_to(asked, &asked.parameter("next"));
-    cookies::set_grant(response.headers_mut(), &secret, &grant, Reach::SameSite);
+    cookies::set_grant(response.headers_mut(), &secret, &grant, reach(asked));
     cookies::end_attempts(&asked.head.headers, response.headers_mut());
     Ok(response)
 }
@@ -198,10 +209,8 @@ pub(super) fn granted(asked: &Asked<'_>) -> Result<Response, Problem> {
     }
     let Some(secret) = awaited(asked) else { return Ok(back_to(asked, &asked.parameter("to"))) };
     let grant = Grant::bound(asked.parameter("grant").as_bytes(), &asked.hostname, &secret).ok_or(Problem::Outdated)?;
-    let trusts_others = asked.site.application(&asked.hostname).is_some_and(|own| !own.trusted_origins.is_empty());
-    let reach = if trusts_others { Reach::Anywhere } else { Reach::SameSite };
     let mut response = back_to(asked, &asked.parameter("to"));
-    cookies::set_grant(response.headers_mut(), &secret, &grant.signed, reach);
+    cookies::set_grant(response.headers_mut(), &secret, &grant.signed, reach(asked));
     cookies::end_attempts(&asked.head.headers, response.headers_mut());
     Ok(response)
 }
@@ -279,6 +288,11 @@ fn here<'a>(asked: &'a Asked<'_>) -> &'a str {
 /// The login in the browser's cookie, which may have ended; empty if there is none.
 fn login_id<'a>(asked: &'a Asked<'_>) -> &'a str {
     asked.cookies.grant.as_ref().map_or("", |grant| &grant.says.login)
+}
+
+fn reach(asked: &Asked<'_>) -> Reach {
+    let trusts_others = asked.site.application(&asked.hostname).is_some_and(|own| !own.trusted_origins.is_empty());
+    if trusts_others { Reach::Anywhere } else { Reach::SameSite }
 }
 
 fn has_cookies(asked: &Asked<'_>) -> bool {

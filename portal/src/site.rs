@@ -25,14 +25,26 @@ impl From<PortalSettings> for Site {
 }
 
 impl Site {
-    /// Host name of the start page.
+    /// Host name of the start page; empty if there is none.
     pub(super) fn hostname(&self) -> &str {
         &self.settings.hostname
     }
 
-    /// Origin of the start page.
+    pub(super) fn has_start_page(&self) -> bool {
+        !self.hostname().is_empty()
+    }
+
+    /// The page that lists a user's applications: the start page, or else the brokers' account page.
     pub(super) fn start(&self) -> String {
-        self.origin(self.hostname())
+        match self.login_url().split_once("/login/portal") {
+            Some((brokers, _)) if !self.has_start_page() => format!("{brokers}/account"),
+            _ => self.origin(self.hostname()),
+        }
+    }
+
+    /// The origin at which users sign in for an application.
+    pub(super) fn sign_in_origin(&self, hostname: &str) -> String {
+        self.origin(if self.has_start_page() { self.hostname() } else { hostname })
     }
 
     pub(super) fn origin(&self, hostname: &str) -> String {
@@ -62,7 +74,9 @@ impl Site {
 
     /// Every host name, that of the start page first.
     pub(super) fn hostnames(&self) -> impl Iterator<Item = &str> {
-        std::iter::once(self.hostname()).chain(self.by_hostname.keys().map(String::as_str))
+        std::iter::once(self.hostname())
+            .filter(|name| !name.is_empty())
+            .chain(self.by_hostname.keys().map(String::as_str))
     }
 
     /// The place in the log that these settings are from.

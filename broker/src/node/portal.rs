@@ -161,7 +161,6 @@ fn view(config: &Valid, settings: &Settings, status: &Status, group: String) -> 
     let url = reqwest::Url::parse(&config.login_url()).ok()?;
     Some(BuiltInPortal {
         group,
-        start_page: format!("apps.{}", url.domain().unwrap_or(&config.host)),
         port: url.port(),
         server: config.host.clone(),
         reserved_names: config.web_hosts(),

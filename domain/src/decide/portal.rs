@@ -25,7 +25,10 @@ pub(super) fn put_group(draft: &mut Draft, written: &spec::PortalGroup) -> Resul
     if u16::try_from(written.port).is_err() {
         return Err(wrong(format!("`port` is {}, must be between 1 and 65535", written.port)));
     }
-    let spec = spec::PortalGroup { hostname: hostname(&written.hostname).map_err(wrong)?, ..written.clone() };
+    let mut spec = written.clone();
+    if !spec.hostname.is_empty() {
+        spec.hostname = hostname(&written.hostname).map_err(wrong)?;
+    }
     put_row(draft, &written.name, |id| PortalGroup { id: Some(id), spec }, Event::PortalGroupPut, PortalGroup::id);
     Ok(())
 }
@@ -62,7 +65,9 @@ pub(super) fn check_applications(state: &State) -> Result<(), Rejected> {
     let mut counts = BTreeMap::new();
     for group in state.rows::<PortalGroup>() {
         counts.insert(group.id(), (0, 0));
-        take(group.spec.hostname, format!("portal group `{}`", group.spec.name))?;
+        if !group.spec.hostname.is_empty() {
+            take(group.spec.hostname, format!("portal group `{}`", group.spec.name))?;
+        }
     }
     for application in state.rows::<WebApplication>() {
         let what = format!("web application `{}`", application.spec.name);
@@ -182,6 +187,11 @@ mod tests {
         let mut replica = Replica::new();
         let group = "{kind: PortalGroup, name: built-in, hostname: a.test}";
         replica.done(replica.owner(), file(&format!("{BASE}---\n{group}")));
+        // An earlier release may have a group of this name, always with a start page.
+        assert_eq!(replica.refused(Actor::BROKER, key(EnrolKind::Portal, "built-in", 1)), RejectedCode::Forbidden);
+        let group = file("{kind: PortalGroup, name: built-in}");
+        assert_eq!(group.since_version(), 4);
+        replica.done(replica.owner(), group);
         for (kind, target, uses) in [
             (EnrolKind::Portal, "partners", 1),
             (EnrolKind::Portal, "built-in", 2),

@@ -159,11 +159,13 @@ pub struct Challenge {
 
 impl State {
     /// Returns true if issuers may enrol portals into [`PortalGroup::BUILT_IN`]. A revoked portal there stops that.
+    /// So does a start page, which a namesake from before version 4 always has.
     pub fn admits_built_in_portal(&self) -> bool {
-        let has_revoked =
-            |group: PortalGroup| self.sharing::<Portal>(&Shared::Owner(group.id())).iter().any(|portal| portal.revoked);
-        self.has_version_4()
-            && !self.find::<PortalGroup>(IndexKey::name(PortalGroup::BUILT_IN)).is_some_and(has_revoked)
+        let is_closed = |group: PortalGroup| {
+            !group.spec.hostname.is_empty()
+                || self.sharing::<Portal>(&Shared::Owner(group.id())).iter().any(|portal| portal.revoked)
+        };
+        self.has_version_4() && !self.find::<PortalGroup>(IndexKey::name(PortalGroup::BUILT_IN)).is_some_and(is_closed)
     }
 
     /// The portals of a group that are not revoked.

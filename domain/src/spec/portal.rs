@@ -16,7 +16,8 @@ pub struct PortalGroup {
     /// Unique name.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// Public host name of the start page.
+    /// Public host name of the start page. Without one, users sign in at each application separately.
+    #[serde(default, skip_serializing_if = "is_default")]
     #[prost(string, tag = "2")]
     pub hostname: String,
     /// Port at which browsers reach the start page and every application; 443 by default.
@@ -36,6 +37,11 @@ impl PortalGroup {
             0 | 443 => format!("https://{hostname}"),
             port => format!("https://{hostname}:{port}"),
         }
+    }
+
+    /// The origin of the start page, if the group has one.
+    pub fn start_page(&self) -> Option<String> {
+        (!self.hostname.is_empty()).then(|| self.origin(&self.hostname))
     }
 
     /// How long a login lasts, in milliseconds.

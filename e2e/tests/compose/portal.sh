@@ -13,7 +13,7 @@ sees_wiki() { APPLICATION='hello from the wiki' browse https://wiki.example.com/
 
 step "the portal is idle at first"
 start_cluster
-eventually says start_page admin portal list --json
+eventually says built_in admin portal list --json
 says '"portals": *\[\]' admin portal list --json
 eventually outside curl -fsS https://access.example.com/console
 browse "$(admin user create ann@example.com --group sales | grep -o 'https://.*/login/invitation.*')" >/dev/null
@@ -21,7 +21,6 @@ browse "$(admin user create ann@example.com --group sales | grep -o 'https://.*/
 step "one command leads to the first page, with certificates from ACME"
 says 'can read it' from_page docs/how-to/publish-web-applications.md 'app add'
 eventually says 401 status https://wiki.example.com/
-says 401 status https://apps.access.example.com/
 says 000 status https://other.example.com/
 sees_wiki
 eventually says '192\.0\.2\.2' admin audit query --since 10m --kind session.open --json

@@ -10,7 +10,7 @@ start_network() {
   {
     echo '127.0.0.1 localhost'
     echo '198.51.100.1 acme.example.com'
-    echo '198.51.100.11 wiki.example.com apps.access.example.com'
+    echo '198.51.100.11 wiki.example.com'
     for name in access iad-1 sin-1; do echo "198.51.100.${addresses[$name]} $name.example.com"; done
   } >hosts
   mount --bind hosts /etc/hosts

@@ -74,7 +74,9 @@ fn browser(state: &State, group: Id, grant: &[u8]) -> Result<(rows::Login, Strin
     let signed = Unverified::decode(grant).ok_or(INVALID)?;
     let login: rows::Login = find(state, &signed.grant.login)?;
     let browser = login.browser.as_ref().ok_or(INVALID)?;
+    // The code of a login that was made at one application begins with its host name.
     let is_valid = browser.group == group
+        && signed.grant.code.split_once('@').is_none_or(|(only, _)| only == signed.grant.hostname)
         && verify_slices_are_equal(&sha256(&[signed.grant.code.as_bytes()]), &browser.code_sha256).is_ok()
         && signed.is_signed_by(&browser.key);
     if is_valid { Ok((login, signed.grant.hostname)) } else { Err(INVALID) }
@@ -149,16 +151,21 @@ async fn visited(edge: &Edge, end: &End, visit: &Visit) -> Result<VisitAnswer, S
     let login = state.by_id::<rows::Login>(login).ok_or(INVALID)?;
     let user = state.user_in(&login).ok_or(INVALID)?;
     let mut answer = VisitAnswer { visitor: Some(visitor(&state, &user, Some(&login))), ..VisitAnswer::default() };
-    let is_at_start =
-        state.by_id::<PortalGroup>(visiting.group).is_some_and(|own| own.spec.hostname == visiting.hostname);
+    let start = state.by_id::<PortalGroup>(visiting.group).ok_or(INVALID)?.spec.hostname;
+    let is_offered = if start.is_empty() {
+        matches!(visit.purpose(), VisitPurpose::List | VisitPurpose::SignOut)
+    } else {
+        start == visiting.hostname
+    };
     match visit.purpose() {
         VisitPurpose::Identify => {}
         _ if !resolve::is_within_limit(edge, end, Some(&caller), Instant::now()) => return Err(SessionCode::Busy),
         VisitPurpose::Request => {
             answer.outcome = request(edge, &caller, visiting, &visit.reason).await.unwrap_or_default()
         }
-        _ if !is_at_start => return Err(INVALID),
-        VisitPurpose::List => list(edge, &state, &caller, visiting.group, &mut answer),
+        _ if !is_offered => return Err(INVALID),
+        VisitPurpose::List if start.is_empty() => list(edge, &state, &caller, caller.application(&state), &mut answer),
+        VisitPurpose::List => list(edge, &state, &caller, state.web_applications_of(visiting.group), &mut answer),
         VisitPurpose::SignOut => {
             edge.ground.propose(Body::LogOutBrowser(LogOut { login: login.id(), refused: false })).await.map_err(
                 |error| {
@@ -225,8 +232,14 @@ fn email(attributes: &str) -> Option<String> {
     email["value"].as_str().filter(|email| email.len() <= EMAIL_BYTES_MAX).map(str::to_owned)
 }
 
-fn list(edge: &Edge, state: &State, caller: &Caller, group: Id, answer: &mut VisitAnswer) {
-    for application in state.web_applications_of(group) {
+fn list(
+    edge: &Edge,
+    state: &State,
+    caller: &Caller,
+    applications: impl IntoIterator<Item = WebApplication>,
+    answer: &mut VisitAnswer,
+) {
+    for application in applications {
         let Ok(endpoint) = application.endpoint(state) else { continue };
         match edge.decide(state, caller, &endpoint) {
             Ok(_) => answer.allowed.push(application.spec.hostname),

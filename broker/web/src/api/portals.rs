@@ -18,7 +18,7 @@ pub(super) async fn list(State(context): State<Arc<Context>>, Seen(state): Seen)
     let view = |row: Portal| {
         let group = state.by_id::<PortalGroup>(row.group).map(|group| group.spec);
         PortalView {
-            url: group.as_ref().map(|group| group.origin(&group.hostname)).unwrap_or_default(),
+            url: group.as_ref().and_then(|group| group.start_page()).unwrap_or_default(),
             group: group.map(|group| group.name).unwrap_or_default(),
             machine: attached.view(&state, is_up(&context, &row), row.enrolled_ms, row.into()),
         }

@@ -2,6 +2,8 @@
 //!
 //! **Invariant:** the login is useless without both. Whoever sends somebody a link with a key of their own never sees the
 //! code, and whoever finds the code in a browser's history does not have the key.
+//! **Invariant:** in a group without a start page, the code goes to an application's origin, whose scripts could capture it.
+//! Such a code begins with `HOSTNAME@`, and edges accept it for no other host name.
 
 use std::sync::Arc;
 
@@ -38,6 +40,13 @@ pub(super) struct ForPortal {
     /// This and the next are handed back to the portal.
     pub(super) next: String,
     pub(super) attempt: String,
+}
+
+impl ForPortal {
+    /// The application's host name and the attempt's ID, if the browser signs in for one application.
+    fn for_application(&self) -> Option<(&str, &str)> {
+        self.attempt.split_once('@')
+    }
 }
 
 #[derive(Deserialize)]
@@ -93,7 +102,8 @@ pub(super) async fn begin(
 
 /// Logs the user in, and sends the browser back to the start page of the group.
 pub(super) async fn finish(context: &Context, verified: Verified, asked: ForPortal) -> Result<Response, Stop> {
-    let code = new_secret("").ok_or_else(no_randomness)?;
+    let scope = asked.for_application().map_or_else(String::new, |(hostname, _)| format!("{hostname}@"));
+    let code = new_secret(&scope).ok_or_else(no_randomness)?;
     let finished = match tabs::join(context, &verified, &code).await {
         Some(finished) => finished,
         None => {
@@ -118,13 +128,21 @@ pub(super) fn hand_over(context: &Context, asked: &ForPortal, finished: &Finishe
 
 /// Where the portal waits for the browser. Without a login, it goes on to the page that was asked for, which begins again.
 pub(super) fn return_url(context: &Context, asked: &ForPortal, finished: Option<&Finished>) -> Option<String> {
-    let PortalGroup { spec, .. } = context.cluster.state().by_id(asked.group)?;
+    let state = context.cluster.state();
+    let PortalGroup { spec, .. } = state.by_id(asked.group)?;
+    let (origin, attempt) = match (spec.start_page(), asked.for_application()) {
+        (Some(origin), None) => (origin, asked.attempt.as_str()),
+        (None, Some((hostname, attempt))) => {
+            (spec.origin(&state.web_application_at(asked.group, hostname)?.spec.hostname), attempt)
+        }
+        _ => return None,
+    };
     let mut query = form_urlencoded::Serializer::new(String::new());
     if let Some(Finished { login, code, .. }) = finished {
-        query.extend_pairs([("login", &login.to_string()), ("code", code), ("attempt", &asked.attempt)]);
+        query.extend_pairs([("login", &login.to_string()), ("code", code)]).append_pair("attempt", attempt);
     }
     let query = query.append_pair("next", &asked.next).finish();
-    Some(format!("{}/.selvedge/signed-in?{query}", spec.origin(&spec.hostname)))
+    Some(format!("{origin}/.selvedge/signed-in?{query}"))
 }
 
 #[derive(Deserialize)]

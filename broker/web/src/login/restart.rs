@@ -129,7 +129,11 @@ pub(super) async fn choices(State(context): State<Arc<Context>>) -> Response {
 
 fn choices_page(context: &Context, was_for_terminal: bool) -> Response {
     let state = context.cluster.state();
-    let portals = state.rows::<PortalGroup>().map(|group| (start_page(&group), group.spec.hostname)).collect();
+    let portals = state
+        .rows::<PortalGroup>()
+        .filter(|group| !group.spec.hostname.is_empty())
+        .map(|group| (start_page(&group), group.spec.hostname))
+        .collect();
     render(StatusCode::OK, "Where do you want to sign in?", &Choices { portals, was_for_terminal })
 }
 
@@ -183,13 +187,16 @@ fn destination(context: &Context, target: &str) -> String {
 pub(super) fn through_portal(group: &PortalGroup, target: &str) -> String {
     let target: String = form_urlencoded::byte_serialize(target.as_bytes()).collect();
     match target.len() {
-        1..=TARGET_BYTES_MAX => format!("{}.selvedge/open?url={target}", start_page(group)),
+        1..=TARGET_BYTES_MAX if !group.spec.hostname.is_empty() => {
+            format!("{}.selvedge/open?url={target}", start_page(group))
+        }
         _ => start_page(group),
     }
 }
 
+/// For a group without one, the account page lists the applications.
 fn start_page(group: &PortalGroup) -> String {
-    format!("{}/", group.spec.origin(&group.spec.hostname))
+    group.spec.start_page().map_or_else(|| super::account::PATH.to_owned(), |origin| format!("{origin}/"))
 }
 
 /// Turns an error that was written for programs into a page. Leaves other responses alone.

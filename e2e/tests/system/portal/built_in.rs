@@ -22,7 +22,7 @@ fn attach(deployment: &mut Deployment) {
     );
     std::fs::write(&config, settings).unwrap();
     deployment.spawn("portal", &["portal", "run", "--config", text(&config)]);
-    deployment.wait_until_it_says("portal list --json", "start_page");
+    deployment.wait_until_it_says("portal list --json", "built_in");
 }
 
 #[test]
@@ -38,18 +38,18 @@ fn one_command_publishes_through_the_brokers_port_and_a_deleted_portal_stays_out
     let target = format!("app.internal:{}", application.address.port());
     deployment.ok(&["app", "add", &target, "--allow", "sales", "--web", APP]);
     let port = deployment.brokers[0].web.port();
-    assert!(
-        deployment
-            .apply(&format!("kind: PortalGroup\nname: built-in\nhostname: {START}\nport: {port}"))
-            .status
-            .success()
-    );
     let mut ann = Visitor::new("ann");
     let url = format!("https://{APP}:{port}/");
     let connects =
         |visitor: &Visitor| visitor.runtime.block_on(async { visitor.navigation(&url).send().await.is_ok() });
     wait("the portal", || connects(&ann));
     wait("the application", || ann.open(&url).status == 200);
+
+    assert!(!ann.visited.iter().any(|url| url.contains(START)));
+    assert_eq!(ann.open(&format!("{url}.selvedge/tokens")).status, 404);
+    assert_eq!(Visitor::new("bob").open(&url).status, 404);
+    assert_eq!(ann.fetch(ann.form(&format!("{url}.selvedge/sign-out"), String::new())).status, 200);
+    wait("the sign-out", || ann.get(&url).status == 401);
 
     deployment.ok(&["portal", "delete", "b1", "--force"]);
     assert!(!connects(&Visitor::new("ann")));
