@@ -71,6 +71,8 @@ impl Publication {
             }
         } else if !portals.portals.iter().any(|portal| portal.group == group.name && !portal.machine.revoked) {
             notes.push(format!("portal group `{}` has no portal: add one with `selvedge portal create`", group.name));
+        } else {
+            notes.push("the servers of the group's portals can read browsers' traffic to this application".to_owned());
         }
         application.hostname = hostname;
         application.portal_group.clone_from(&group.name);

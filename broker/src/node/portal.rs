@@ -12,7 +12,8 @@ use parking_lot::RwLock;
 use selvedge_api::publish::BuiltInPortal;
 use selvedge_cluster::Cluster;
 use selvedge_domain::command::CreateEnrolKey;
-use selvedge_domain::rows::{EnrolKey, EnrolKind, Portal, PortalGroup};
+use selvedge_domain::limits::Limit;
+use selvedge_domain::rows::{Broker, BrokerRole, EnrolKey, EnrolKind, Portal, PortalGroup};
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Asker, Body, Id, State};
 use selvedge_proto::os::portal_socket::{self, Acme, Message, Offer, PROXIED_NAME, Settings, Status};
@@ -124,7 +125,8 @@ fn settings(config: &Valid) -> Settings {
 /// Puts a join token into the offer once the group exists. Returns false if only an administrator can enrol the portal.
 async fn invite(context: &Context, file: &Path, offer: &mut Offer) -> io::Result<bool> {
     let state = context.cluster.state();
-    if context.issuer.is_none() || !state.admits_built_in_portal() {
+    let has_web = state.rows::<Broker>().any(|row| row.node == context.cluster.node() && row.has(BrokerRole::Web));
+    if context.issuer.is_none() || !has_web || !state.admits_built_in_portal() {
         return Ok(false);
     }
     let Some(group) = state.find::<PortalGroup>(IndexKey::name(PortalGroup::BUILT_IN)) else { return Ok(true) };
@@ -134,7 +136,8 @@ async fn invite(context: &Context, file: &Path, offer: &mut Offer) -> io::Result
     };
     if let Some((_, key)) = last.filter(|(own, key)| *own == group.id() && key.epoch == state.position().epoch) {
         match state.by_id::<EnrolKey>(key).filter(|key| key.uses == 0 && !key.revoked) {
-            Some(key) if key.expires_ms <= context.cluster.now_ms() => {}
+            // A restart loses the secret.
+            Some(key) if offer.secret.is_none() || key.expires_ms <= context.cluster.now_ms() => {}
             unused => return Ok(unused.is_some()),
         }
     }
@@ -145,7 +148,7 @@ async fn invite(context: &Context, file: &Path, offer: &mut Offer) -> io::Result
         target: PortalGroup::BUILT_IN.to_owned(),
         secret_sha256: sha256(secret.reveal()).to_vec(),
         uses_max: 1,
-        life_ms: TOKEN_LIFE_MS,
+        life_ms: state.cluster().map_or(TOKEN_LIFE_MS, |cluster| cluster.limit(Limit::KeyLifeMs).min(TOKEN_LIFE_MS)),
         ephemeral: false,
     };
     let done =

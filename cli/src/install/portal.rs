@@ -23,8 +23,11 @@ pub(super) fn install() {
         service.start()
     };
     if let Err(error) = start() {
+        // Lets the next run try again.
+        let _ = service.disable().and_then(|()| run(&["systemctl", "stop", "selvedge-portal.service"]));
+        let _ = std::fs::remove_file(service.config());
         crate::command::warn(format_args!(
-            "warning: the built-in portal is not running (`systemctl status selvedge-portal`): {}",
+            "warning: the built-in portal is not running: {}",
             crate::output::chain(&error)
         ));
     }
