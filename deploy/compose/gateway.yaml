@@ -12,7 +12,7 @@ services:
     build:
       context: .
       dockerfile_inline: |
-        FROM debian:stable-slim
+        FROM debian:bookworm-slim
         RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates iproute2 iptables nftables
         COPY --from=${SELVEDGE_IMAGE:-localhost/selvedge:latest} /usr/bin/selvedge /usr/bin/
         ENTRYPOINT ["selvedge"]

@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::Context as _;
 use selvedge_api::Verbatim;
 use selvedge_api::machines::{PortalList, PortalView};
 use selvedge_link::enrol::EnrolKind;
@@ -39,7 +38,7 @@ pub enum Command {
     Run(File),
     /// In a container: run the built-in portal, behind the port of the broker that shares `/run/selvedge-portal`
     Attach {
-        /// Directory for its state and its `portal.toml`, which is created if it is missing
+        /// Directory for its state and its `portal.toml`, which is rewritten from `SELVEDGE_SETTINGS` at every start
         #[arg(long, value_name = "DIR", default_value = "/var/lib/selvedge")]
         dir: PathBuf,
     },
@@ -58,13 +57,7 @@ pub struct File {
 }
 
 pub async fn attach(dir: &Path, global: &Global) -> anyhow::Result<ExitCode> {
-    let file = dir.join("portal.toml");
-    if !file.exists() {
-        let text =
-            toml::to_string(&serde_json::json!({ "state": dir.join("portal").to_string_lossy(), "broker": {} }))?;
-        selvedge_proto::private_file::replace(&file, text.as_bytes())
-            .with_context(|| format!("cannot write `{}`", file.display()))?;
-    }
+    let file = crate::install::container::configure_built_in_portal(dir)?;
     super::service::portal(&file, global).await
 }
 

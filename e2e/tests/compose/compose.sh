@@ -74,7 +74,7 @@ docker compose -f connector.yaml up -d --wait
 reaches_wiki
 new_token connector create | selvedge connector enrol --secret - --state by-hand
 
-step "a workload, a gateway and a second broker join"
+step "a workload joins"
 machine job "SELVEDGE_JOIN_TOKEN=$(new_token workload create job)"
 admin apply -f - <<<'{kind: Policy, name: job, allow: {workloads: [job], segments: [wiki.internal]}}'
 docker compose -f workload.yaml up -d --wait
@@ -82,14 +82,41 @@ eventually says 'hello from the wiki' nsenter --net=/run/netns/selvedge-workload
   'mount --bind ../engine/selvedge-workload-workload/resolv.conf /etc/resolv.conf && curl -sS --max-time 10 wiki.internal:8080'
 eventually says job admin audit query --since 10m --kind session.open
 
-admin apply -f - <<<'{kind: Site, name: lab}'
-outside ip link add lab up type bridge
-outside ip address add 10.30.0.1/24 dev lab
-new_token gateway create >gateway.token
-SELVEDGE_VOLUME="$PWD/gateway" SELVEDGE_JOIN_TOKEN_FILE=gateway.token SELVEDGE_JOIN_INTERFACE=lab \
-  outside selvedge join --foreground &>gateway.log &
-SELVEDGE_VOLUME="$PWD/gateway" eventually outside selvedge container ready
+step "a gateway carries a connection from its site"
+admin apply -f - <<EOF
+{kind: Site, name: lab}
+---
+{kind: Workload, name: bench, site: lab, addresses: [10.30.0.2]}
+---
+{kind: Policy, name: bench, allow: {workloads: [bench], segments: [wiki.internal]}}
+EOF
+bench() { nsenter --net=/run/netns/bench "$@"; }
+ip netns add bench
+outside ip link add eth1 up type veth peer eth0 netns bench
+outside ip address add 10.30.0.1/24 dev eth1
+printf '%s\n' 'address add 10.30.0.2/24 dev eth0' 'link set eth0 up' 'route add default via 10.30.0.1' | bench ip -batch -
+# Docker turns forwarding on, and the page turns it off for this interface.
+outside sh -c 'cd /proc/sys/net/ipv4 && echo 1 >ip_forward && echo 0 >conf/eth1/forwarding'
+machine lab "SELVEDGE_JOIN_TOKEN=$(new_token gateway create)" SELVEDGE_JOIN_INTERFACE=eth1
+echo 'nameserver 10.30.0.1' >resolv.conf
+for end in kill stop; do
+  outside docker compose -f gateway.yaml up -d --wait
+  eventually says 'hello from the wiki' bench unshare --mount sh -c \
+    'mount --bind resolv.conf /etc/resolv.conf && curl -sS --max-time 10 wiki.internal:8080'
+  outside docker compose -f gateway.yaml $end
+done
+says 'No such file' outside nft list table inet selvedge
 
+step "a portal at an address of its own gets a certificate"
+admin apply -f - <<<'{kind: PortalGroup, name: partners, hostname: partners.example.com}'
+ip address add 192.0.2.3/24 dev public
+machine partners SELVEDGE_JOIN_TOKEN_FILE=/token "SELVEDGE_JOIN_ACME=${acme:?}"
+new_token portal create >token
+echo 'services: {portal: {ports: !override ["192.0.2.3:443:443"], volumes: ["./token:/token:ro"]}}' >override.yaml
+docker compose -f portal.yaml -f override.yaml up -d --wait
+eventually says '^30' outside curl -sS -o /dev/null -w '%{http_code}' -H 'Accept: text/html' https://partners.example.com
+
+step "a second broker joins"
 machine iad "SELVEDGE_JOIN_TOKEN=$(new_token key create --kind broker)" SELVEDGE_JOIN_HOST=iad.example.com SELVEDGE_JOIN_PORT=4443
 docker compose -f broker.yaml up -d --wait
 sed -i /TOKEN/d .env

@@ -18,8 +18,8 @@ from pathlib import Path
 ENGINE = Path(os.environ["engine"])
 BUNDLE = Path(os.environ["bundle"])
 CRUN = ["crun", "--cgroup-manager=disabled", "--root=/run/crun"]
-KNOWN = """cap_add cap_drop command devices entrypoint environment healthcheck hostname image networks ports profiles
-    read_only restart security_opt stop_grace_period sysctls tmpfs user volumes""".split()
+KNOWN = """build cap_add cap_drop command devices entrypoint environment healthcheck hostname image networks ports profiles
+    network_mode pull_policy read_only restart security_opt stop_grace_period sysctls tmpfs user volumes""".split()
 
 
 def run(*words, **options):
@@ -35,7 +35,7 @@ class Project:
         model = json.loads(run("docker-compose", *options, "config", "--format=json", stdout=subprocess.PIPE).stdout)
         self.name = model["name"]
         number = zlib.crc32(self.name.encode()) % 256
-        pools = model["networks"]["default"].get("ipam", {}).get("config", [{"subnet": f"172.18.{number}.0/24"}])
+        pools = model.get("networks", {}).get("default", {}).get("ipam", {}).get("config", [{"subnet": f"172.18.{number}.0/24"}])
         self.network = ipaddress.ip_network(pools[0]["subnet"])
         self.bridge = f"br{number}"
         self.containers = {name: Container(self, name, service) for name, service in model["services"].items()}
@@ -54,7 +54,8 @@ class Container:
         self.id = f"{project.name}-{name}"
         self.dir = ENGINE / self.id
         self.address = project.network[2 + zlib.crc32(name.encode()) % 250]
-        self.names = [name, *(service["networks"]["default"] or {}).get("aliases", [])]
+        self.names = [name, *(service.get("networks", {}).get("default") or {}).get("aliases", [])]
+        self.rootfs = (BUNDLE / ("built" if "build" in service else "rootfs")).resolve()
 
     def up(self):
         if self.pid() and json.loads((self.dir / "service.json").read_text()) == self.service:
@@ -98,16 +99,20 @@ class Container:
         spec = json.loads((BUNDLE / "config.json").read_text())
         process = spec["process"]
         process["args"] += command
+        if "build" in service:
+            process.update(user={"uid": 0, "gid": 0}, cwd="/", env=["PATH=/usr/sbin:/usr/bin"])
         process["env"] += [f"{name}={value}" for name, value in service.get("environment", {}).items() if value is not None]
         capabilities = ["CAP_" + name for name in service.get("cap_add", [])]
         process.update(terminal=False, rlimits=[], capabilities=dict.fromkeys(["bounding", "effective", "permitted"], capabilities))
         if "user" in service:
             process["user"] = dict(zip(["uid", "gid"], map(int, service["user"].split(":")), strict=True))
         spec["hostname"] = service.get("hostname", os.urandom(6).hex())
-        spec["root"] = {"path": str(BUNDLE / "rootfs"), "readonly": service.get("read_only", False)}
+        spec["root"] = {"path": str(self.rootfs), "readonly": service.get("read_only", False)}
         spec["mounts"] = [mount for mount in spec["mounts"] if not mount["destination"].startswith(("/var", "/sys/fs"))]
         spec["mounts"] += [*self.mounts(), *mounts]
-        namespaces = [{"type": kind} for kind in ["pid", "ipc", "uts", "mount"]] + [{"type": "network", "path": self.connect()}]
+        namespaces = [{"type": kind} for kind in ["pid", "ipc", "uts", "mount"]]
+        if service.get("network_mode") != "host":
+            namespaces.append({"type": "network", "path": self.connect()})
         spec["linux"].update(namespaces=namespaces, sysctl=service.get("sysctls", {}))
         del spec["linux"]["resources"]
         (self.dir / "config.json").write_text(json.dumps(spec))
@@ -128,8 +133,10 @@ class Container:
             source = volume["source"]
             if volume["type"] == "volume":
                 source = ENGINE / f"{self.project.name}_{source}"
+                if "build" in self.service:
+                    source.mkdir(exist_ok=True)
                 if not source.exists():
-                    run("cp", "--archive", f"{BUNDLE}/rootfs{volume['target']}", source)
+                    run("cp", "--archive", f"{self.rootfs}{volume['target']}", source)
             yield bind(source, volume["target"], volume.get("read_only"))
 
     def connect(self):
@@ -149,6 +156,8 @@ class Container:
         return path
 
     def publish(self, ports):
+        # One address wins over all addresses, so that it can stand for another server.
+        priority = -110 if any("host_ip" in port for port in ports) else -100
         rules = ""
         for port in ports:
             address = f"ip daddr {port['host_ip']}" if "host_ip" in port else "fib daddr type local"
@@ -156,8 +165,8 @@ class Container:
         table = f"""table ip {self.id}
             delete table ip {self.id}
             table ip {self.id} {{
-                chain incoming {{ type nat hook prerouting priority -100; {rules} }}
-                chain outgoing {{ type nat hook output priority -100; {rules} }}
+                chain incoming {{ type nat hook prerouting priority {priority}; {rules} }}
+                chain outgoing {{ type nat hook output priority {priority}; {rules} }}
                 chain hairpin {{
                     type nat hook postrouting priority 100
                     ct status dnat ip saddr {{ 127.0.0.0/8, {self.project.network} }} masquerade

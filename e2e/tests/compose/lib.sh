@@ -60,6 +60,7 @@ start_network() {
   printf '%s\n' 'link set lo up' 'address add 192.0.2.2/24 dev eth0' 'link set eth0 up' | outside ip -batch -
   echo 1 | tee /proc/sys/net/ipv4/{ip_forward,conf/all/route_localnet} >/dev/null
   "$(tool dnsmasq)" --no-daemon --conf-file=/dev/null --no-resolv --no-hosts --bind-interfaces --listen-address=$server \
+    --address=/partners.example.com/192.0.2.3 \
     --local=/#/ --address=/example.com/$server --local=/example.com/ --host-record=wiki.internal,$wiki &>dns.log &
   mkdir wiki
   echo 'hello from the wiki' >wiki/index.html

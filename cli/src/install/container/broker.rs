@@ -72,7 +72,12 @@ pub(super) fn configure(
     });
     place.behind.configure(&mut settings, host, port, true)?;
     volume.configure(Kind::Broker, settings)?;
-    load(volume)
+    let config = load(volume);
+    if config.is_err() && !earlier.is_null() {
+        // Otherwise the next start would inherit the invalid value.
+        volume::write(&path, &toml::to_string(&earlier)?)?;
+    }
+    config
 }
 
 /// Reads `broker.toml` and the `SELVEDGE_BROKER_*` variables, as the broker does.

@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use clap::Parser as _;
@@ -22,6 +23,9 @@ use crate::command::warn;
 use crate::install::JoinToken;
 use crate::install::join::{Join, check_config, enrol_in};
 use crate::{output, shutdown};
+
+/// How long a new token may delay a machine that has an identity. Its broker may be starting too.
+const REPLACE_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Enrols if necessary, and runs the service.
 pub async fn join(args: Join, global: Global) -> anyhow::Result<ExitCode> {
@@ -122,7 +126,8 @@ async fn ensure_enrolled(token: Option<&JoinToken>, name: Option<&str>, dir: &Pa
             is_own_cluster(&state, token.secret.pin()).await,
             "this volume belongs to another cluster than the join token: use an empty volume, or remove the token"
         );
-        match present(token, name, dir).await {
+        let replaced = tokio::time::timeout(REPLACE_TIMEOUT, present(token, name, dir)).await;
+        match replaced.unwrap_or_else(|_| Err(anyhow::anyhow!("no broker in the join token responded"))) {
             Ok(()) => return Ok(()),
             Err(error) => warn(format_args!("warning: keeping the existing identity: {}", output::chain(&error))),
         }

@@ -21,6 +21,7 @@ pub use join::join;
 #[cfg(feature = "broker")]
 pub use setup::setup;
 pub use variables::with_variables;
+pub use volume::configure_built_in_portal;
 #[cfg(feature = "broker")]
 pub use volume::locate_config;
 

@@ -7,9 +7,9 @@ use anyhow::{Context as _, ensure};
 use selvedge_broker::node::{self, RestoreFrom, RestoreOptions};
 use selvedge_broker::web::backup::CONFIG;
 use selvedge_storage::DataDir;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::setup::{CONNECTOR_JOINED, UNFINISHED};
+use super::setup::{TOKEN_OFFERED, UNFINISHED};
 use super::volume::{self, Volume};
 use crate::command::backup::recovery::unpack;
 use crate::command::keys::Kind;
@@ -35,7 +35,7 @@ pub(super) async fn restore(file: &Path, key: &Path, args: &Setup, volume: &Volu
     let config = super::broker::load(volume)?;
     volume::remove(&volume.path(UNFINISHED))?;
     // A new token would let the connector escape its quarantine.
-    volume::write(&volume.path(CONNECTOR_JOINED), "")?;
+    volume::write(&volume.path(TOKEN_OFFERED), "")?;
     let written = output::moment(backup.manifest.time_ms);
     let options =
         RestoreOptions { from: RestoreFrom::Backup(backup), issuer: None, revocations: args.revocations.clone() };
@@ -45,6 +45,7 @@ pub(super) async fn restore(file: &Path, key: &Path, args: &Setup, volume: &Volu
     save_context(&config, pin, &restored.owner_token)?;
     output::line(format_args!("restored the backup of {written}; the cluster's fingerprint is {pin}"))?;
     show_changes_to_repeat(&restored)?;
+    output::line(output::clean(&format!("the backup's configuration set: {}", field_names(&saved).join(", "))))?;
     output::line(format_args!(
         "\nEarlier tokens and sign-ins are revoked, and every user and machine is quarantined. Next:\n\
          1. Start the container as `{}`. Its settings come from its variables, not from the backup.\n\
@@ -55,4 +56,17 @@ pub(super) async fn restore(file: &Path, key: &Path, args: &Setup, volume: &Volu
         config.host, args.owner, restored.cluster_id
     ))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// The dotted names of all settings. Their values may be secret.
+fn field_names(table: &Value) -> Vec<String> {
+    let mut names = Vec::new();
+    for (key, value) in table.as_object().into_iter().flatten() {
+        if value.is_object() {
+            names.extend(field_names(value).iter().map(|inner| format!("{key}.{inner}")));
+        } else {
+            names.push(key.clone());
+        }
+    }
+    names
 }

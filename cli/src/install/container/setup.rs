@@ -26,7 +26,7 @@ use crate::{output, shutdown};
 /// Exists from before the cluster is created until it has its default objects.
 pub(super) const UNFINISHED: &str = "setup.unfinished";
 /// Once this exists, the connector's container gets no further token, so a revoked connector stays revoked.
-pub(super) const CONNECTOR_JOINED: &str = "connector.joined";
+pub(super) const TOKEN_OFFERED: &str = "connector.offered";
 
 /// Creates the cluster if necessary, and runs the broker.
 pub async fn setup(args: Setup, global: Global) -> anyhow::Result<ExitCode> {
@@ -131,24 +131,18 @@ async fn finish(args: &Setup, config: &Valid, pin: Pin, volume: &Volume) -> anyh
         ))?;
     }
     if args.place.behind.is_given() {
-        let names = portal_names(&owner(pin)?).await.context("cannot list the web applications")?;
+        let names = async { portal_names(&owner(pin)?).await }.await.unwrap_or_else(|error| {
+            warn(format_args!("warning: add the web applications' names yourself: {}", output::chain(&error)));
+            Vec::new()
+        });
         args.place.behind.print(config, &names)?;
     }
     volume::remove(&volume.path(UNFINISHED))?;
-    if !args.connector.is_empty() && !volume.path(CONNECTOR_JOINED).exists() {
-        offer_token(config, pin).await.context("cannot give the connector's container a join token")?;
-        volume::write(&volume.path(CONNECTOR_JOINED), "")?;
-    }
-    Ok(())
-}
-
-/// Returns when the connector has enrolled and removed the file.
-async fn offer_token(config: &Valid, pin: Pin) -> anyhow::Result<()> {
-    let path = Path::new(OFFERED_TOKEN);
-    let token = retry(|_| true, async || connector_token(config, pin).await).await?;
-    volume::write(path, &token.reveal())?;
-    while path.exists() {
-        tokio::time::sleep(POLL).await;
+    if !args.connector.is_empty() && !volume.path(TOKEN_OFFERED).exists() {
+        let token = retry(|_| true, async || connector_token(config, pin).await).await?;
+        volume::write(Path::new(OFFERED_TOKEN), &token.reveal())
+            .context("cannot give the connector's container a join token")?;
+        volume::write(&volume.path(TOKEN_OFFERED), "")?;
     }
     Ok(())
 }

@@ -78,6 +78,13 @@ impl Volume {
     }
 }
 
+/// Writes the configuration for `portal attach`, and returns its path.
+pub fn configure_built_in_portal(dir: &Path) -> anyhow::Result<PathBuf> {
+    let volume = Volume(dir.to_owned());
+    volume.check_role(Kind::Portal)?;
+    volume.configure(Kind::Portal, json!({ "state": volume.state(Kind::Portal).to_string_lossy(), "broker": {} }))
+}
+
 /// Replaces the default path of a broker's configuration with the volume's, if only that exists.
 #[cfg(feature = "broker")]
 pub fn locate_config(path: &Path) -> PathBuf {
