@@ -1,6 +1,7 @@
 //! The account at an authority. It is kept for as long as possible, because an external binding may work only once.
 
 use instant_acme::{AccountBuilder, AuthorizationStatus, Error, Identifier, Key, NewAccount, NewOrder, Problem};
+use rustls_pki_types::PrivatePkcs8KeyDer;
 use selvedge_proto::tls::Identity;
 use serde::Deserialize;
 
@@ -17,13 +18,8 @@ pub struct Account {
 impl Account {
     /// Continues with the stored account. Registers a new one if there is none, or if the authority no longer accepts its key.
     pub async fn open(settings: &Settings, stored: Option<&str>) -> Result<Self, Failure> {
-        #[derive(Deserialize)]
-        struct Stored {
-            id: String,
-        }
         let Some(stored) = stored else { return Self::create(settings).await };
-        let Stored { id } = serde_json::from_str(stored).map_err(|_| "the stored ACME account is unreadable")?;
-        let key = serde_json::from_str::<instant_acme::AccountCredentials>(stored)?.private_key().clone_key();
+        let (id, key) = parse(stored).ok_or("the stored ACME account is unreadable")?;
         let pair = (Key::from_pkcs8_der(key.clone_key())?, key.clone_key().into());
         let found = builder(settings)?.from_key(pair, settings.directory.clone()).await;
         let inner = match found {
@@ -36,19 +32,34 @@ impl Account {
         Ok(Self { inner, new_credentials: None })
     }
 
-    /// Makes the stored credentials useless. If the authority cannot change an account's key, registers a new account.
+    /// Like [`Account::open`], for credentials that a thief may have read or replaced. Changes the account's key, or else
+    /// registers a new account. Also returns true if the stored account is still ours, and so closed to the thief.
     ///
-    /// **Source** RFC 8555, section 7.3.5.
-    pub async fn replace_key(mut self, settings: &Settings) -> Result<Self, Failure> {
-        if self.new_credentials.is_some() {
-            return Ok(self);
+    /// **Source** RFC 8555, sections 7.3.5 and 7.3.6.
+    pub async fn open_with_new_key(settings: &Settings, stored: Option<&str>) -> Result<(Self, bool), Failure> {
+        let mut account = Self::open(settings, stored.filter(|stored| parse(stored).is_some())).await?;
+        if account.new_credentials.is_some() {
+            return Ok((account, false));
         }
-        let changed = self.inner.update_key().await;
+        let changed = account.inner.update_key().await;
         match changed {
-            Ok(credentials) => Ok(Self { new_credentials: Some(serde_json::to_string(&credentials)?), ..self }),
-            Err(error) if is_unsupported(&error) => Self::create(settings).await,
+            Ok(credentials) => {
+                account.new_credentials = Some(serde_json::to_string(&credentials)?);
+                Ok((account, true))
+            }
+            Err(error) if is_unsupported(&error) => {
+                let new = Self::create(settings).await?;
+                // The library does not report whether the authority agreed, so the caller must assume that it did not.
+                let _ = account.inner.deactivate().await;
+                Ok((new, false))
+            }
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// The account's URL, as CAA records name it.
+    pub fn url(&self) -> &str {
+        self.inner.id()
     }
 
     /// Begins an order. Authorities may exempt it from rate limits if it names the certificate that it replaces.
@@ -87,6 +98,17 @@ impl Account {
         }
         Ok(self.inner.new_order(&NewOrder::new(&names)).await?)
     }
+}
+
+/// The URL and key in stored credentials. Their directory URL is ignored: only the settings choose the authority.
+fn parse(stored: &str) -> Option<(String, PrivatePkcs8KeyDer<'static>)> {
+    #[derive(Deserialize)]
+    struct Stored {
+        id: String,
+    }
+    let Stored { id } = serde_json::from_str(stored).ok()?;
+    let key = serde_json::from_str::<instant_acme::AccountCredentials>(stored).ok()?.private_key().clone_key();
+    Key::from_pkcs8_der(key.clone_key()).is_ok().then_some((id, key))
 }
 
 fn builder(settings: &Settings) -> Result<AccountBuilder, Failure> {

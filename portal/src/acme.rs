@@ -26,6 +26,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// How often to read the store while another portal orders, or while the store is unavailable.
 const STORE_INTERVAL: Duration = Duration::from_secs(2);
+/// The pause in requests for renewal information after one has failed, so that timeouts do not add up over all names.
+const RENEWALS_PAUSE: Duration = Duration::from_secs(300);
 /// What sharing a challenge adds to the time of an order.
 const SHARING: Duration = Duration::from_secs(10);
 
@@ -34,8 +36,14 @@ pub(super) async fn keep(portal: Arc<Portal>) {
     let config = portal.config.load_full();
     let Some(acme) = &config.acme else { return };
     let store = Store::new(&config.state, config.acme_secret.clone(), &acme.directory);
-    let mut orders =
-        Orders { portal: &portal, acme, store: &store, failed: BTreeMap::new(), renewals: BTreeMap::new() };
+    let mut orders = Orders {
+        portal: &portal,
+        acme,
+        store: &store,
+        failed: BTreeMap::new(),
+        renewals: BTreeMap::new(),
+        renewals_paused_until: Instant::now(),
+    };
     let mut checked: Option<(Arc<Site>, Instant)> = None;
     let mut store_error = None;
     loop {
@@ -66,6 +74,7 @@ struct Orders<'a> {
     /// When to retry a name. Unlike the authority's waits, these end with a restart.
     failed: BTreeMap<String, (Instant, Backoff)>,
     renewals: BTreeMap<String, Renewal>,
+    renewals_paused_until: Instant,
 }
 
 impl Orders<'_> {
@@ -100,11 +109,12 @@ impl Orders<'_> {
         Ok(stored)
     }
 
-    /// The names that need ACME. The start page comes first: nobody can sign in without it.
+    /// The names that need ACME. The start page comes first: nobody can sign in without it. Renewals come last.
     fn wanted(&self, site: &Site) -> Vec<String> {
         let uncovered = site.hostnames().filter(|name| !self.portal.certificates.lasts_in_files(name));
         let mut wanted = Vec::from_iter(BTreeSet::from_iter(uncovered.map(|name| self.ordered_as(name))));
-        wanted.sort_by_key(|name| *name != self.ordered_as(site.hostname()));
+        let is_issued = |name: &str| self.portal.certificates.issued.read().contains_key(name);
+        wanted.sort_by_cached_key(|name| (*name != self.ordered_as(site.hostname()), is_issued(name)));
         wanted
     }
 
@@ -114,11 +124,13 @@ impl Orders<'_> {
 
     async fn refresh_renewal(&mut self, hostname: &str, stored: &Stored) {
         let renewal = self.renewals.entry(hostname.to_owned()).or_default();
-        if stored.wait(ALL_NAMES, unix_ms()).is_none()
+        if self.renewals_paused_until <= Instant::now()
+            && stored.wait(ALL_NAMES, unix_ms()).is_none()
             && let Some(identity) = stored.certificate(hostname)
             && let Err(error) = renewal.refresh(self.acme, &identity).await
         {
             info!(hostname, %error, "cannot ask the CA when to renew the certificate");
+            self.renewals_paused_until = Instant::now() + Deferral::of(&error).map_or(RENEWALS_PAUSE, |it| it.wait);
         }
     }
 

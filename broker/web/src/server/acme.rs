@@ -232,11 +232,19 @@ async fn account(context: &Context, settings: &Settings, unsaved: &mut Option<St
     let authority = format!("{} ", settings.directory);
     let heading = format!("{authority}{}", key_made_ms(context));
     let text = stored(context, WebCertificate::ACCOUNT).and_then(|row| open(context, WebCertificate::ACCOUNT, &row));
-    let text = text.map(String::from_utf8).transpose()?.filter(|text| text.starts_with(&authority));
+    let text = text.and_then(|text| String::from_utf8(text).ok()).filter(|text| text.starts_with(&authority));
     let (stored_heading, credentials) = text.as_deref().and_then(|text| text.split_once('\n')).unzip();
-    let mut account = Account::open(settings, credentials).await?;
-    if stored_heading != Some(heading.as_str()) {
-        account = account.replace_key(settings).await?;
+    let (mut account, is_same) = match stored_heading == Some(heading.as_str()) {
+        true => (Account::open(settings, credentials).await?, false),
+        false => Account::open_with_new_key(settings, credentials).await?,
+    };
+    if account.new_credentials.is_some() {
+        let url = account.url();
+        match (is_same, credentials) {
+            (true, _) => tracing::info!(url, "replaced the key of the ACME account"),
+            (false, None) => tracing::info!(url, "registered an ACME account"),
+            (false, Some(_)) => tracing::warn!(url, "registered an ACME account; someone else may control the old one"),
+        }
     }
     *unsaved = account.new_credentials.take().map(|credentials| format!("{heading}\n{credentials}"));
     save_account(context, unsaved).await?;
