@@ -123,6 +123,7 @@ impl<'a> Delivery<'a> {
         }
         let mut ask = tokio::time::interval(COMMIT_INTERVAL);
         while !self.marks.is_empty() {
+            self.check_current()?;
             tokio::select! {
                 _ = ask.tick() => {}
                 error = self.transport.closed() => return Err(error),

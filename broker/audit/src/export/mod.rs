@@ -420,7 +420,7 @@ pub(super) enum Error {
     RejectedSome(u64, String),
     #[error("the receiver rejects every record: {0}")]
     RejectsAll(String),
-    #[error("cannot use the files in `audit-rejected`: {0}")]
+    #[error("cannot use the files in `audit-rejected`: {0}; if they are damaged, run `selvedge receiver dismiss`")]
     SetAside(#[source] std::io::Error),
     #[error("this broker's freshness lease has expired")]
     LeaseOver,

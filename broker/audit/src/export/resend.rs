@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use selvedge_domain::rows::Receiver;
+use selvedge_domain::spec;
 use tokio::task::block_in_place;
 
 use super::{Connected, Delivery, Error, Exporter};
@@ -45,7 +46,8 @@ impl Exporter {
         if ranges.is_empty() {
             return Ok(());
         }
-        let encoder = self.encoder(&receiver.spec())?;
+        // A start time that was set since would clear the records without sending them.
+        let encoder = self.encoder(&spec::Receiver { start: String::new(), ..receiver.spec() })?;
         let mut connected = self.connect(receiver).await?;
         if let Connected::Https(https) = &mut connected {
             https.is_resending = true;

@@ -86,6 +86,11 @@ fn warnings(context: &Context, receiver: &Receiver) -> Vec<String> {
     let mut findings = super::health::receivers(&context.cluster.state(), &context.exporter, &broker, now_ms);
     findings.retain(|finding| finding.subject == format!("{} from {broker}", receiver.name));
     let mut warnings: Vec<String> = findings.into_iter().map(|finding| finding.message).collect();
+    if let Some((error, _)) = context.exporter.delivered(receiver.id()).error
+        && context.exporter.waiting(&context.cluster.state(), receiver.id()) > 0
+    {
+        warnings.push(format!("the last attempt to send real records failed: {error}"));
+    }
     let spec = receiver.spec();
     if spec.start_ms() > Some(now_ms) {
         warnings.push(format!("all records are skipped until the start time, {}", spec.start));
