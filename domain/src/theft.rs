@@ -6,8 +6,10 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use prost::Message as _;
+
 use crate::command::{BrokerKey, Suspects};
-use crate::rows::{Account, Broker, Certificate};
+use crate::rows::{Account, Broker, Certificate, JoinRule, Passkey};
 use crate::state::decoded;
 use crate::{Envelope, Event, Id, State};
 
@@ -109,6 +111,20 @@ impl Suspects {
     /// Returns true if the thief may have changed a join rule, or added a passkey to an account.
     pub fn has_changed(&self, id: Id) -> bool {
         self.is_incomplete || self.changed.binary_search(&id).is_ok()
+    }
+
+    /// A hash of the passkeys and join rules that a rotation keeps. It ignores suspects and sign-ins.
+    pub fn kept_sha256(&self, state: &State) -> Vec<u8> {
+        let keys_only = |row: Account| {
+            let passkeys =
+                row.passkeys.into_iter().map(|key| Passkey { public_key: key.public_key, ..Passkey::default() });
+            Account { id: row.id, passkeys: passkeys.collect(), ..Account::default() }
+        };
+        let accounts = state.rows::<Account>().filter(|row| !row.passkeys.is_empty() && !self.has_account(row));
+        let rules = state.rows::<JoinRule>().filter(|rule| !self.has_changed(rule.id()));
+        let mut bytes = Vec::from_iter(accounts.flat_map(|row| keys_only(row).encode_length_delimited_to_vec()));
+        bytes.extend(rules.flat_map(|rule| rule.encode_length_delimited_to_vec()));
+        selvedge_types::sha256(&[bytes.as_slice()]).to_vec()
     }
 
     /// A member that may be using a suspect key, because it has renewed its certificate since the review.

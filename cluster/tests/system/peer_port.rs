@@ -13,6 +13,7 @@ use selvedge_cluster::restore::Source;
 use selvedge_cluster::{ENTRIES_IN_FLIGHT_MAX, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, MESSAGE_BYTES_MAX};
 use selvedge_domain::command::{
     AddSecretKey, COMMAND_BYTES_MAX, CaStep, ChangeCa, EmergencyRotation, PutBroker, PutSealingKey, RecoverFromTheft,
+    Suspects,
 };
 use selvedge_domain::decide::VERSION;
 use selvedge_domain::rows::{CaAuthority, KeyShare, SecretScope};
@@ -193,6 +194,7 @@ async fn prepare_emergency(leader: &Broker) -> (Body, wire::ProposeRequest) {
         sealing_key: vec![2; 32],
         secret_keys: SecretScope::ALL.map(secret_key).into(),
         owner_sha256: vec![40; 32],
+        kept_sha256: Suspects::default().kept_sha256(&cluster.state()),
         ..EmergencyRotation::default()
     }));
     let body = Body::PutSealingKey(PutSealingKey { public_key: vec![6; 32] });

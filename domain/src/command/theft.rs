@@ -42,6 +42,9 @@ pub struct EmergencyRotation {
     /// The rows that a thief may have written.
     #[prost(message, required, tag = "8")]
     pub suspects: Suspects,
+    /// [`Suspects::kept_sha256`] of the state that was reviewed.
+    #[prost(bytes = "vec", tag = "9")]
+    pub kept_sha256: Vec<u8>,
 }
 
 /// The rows that a thief may have written. [`crate::theft::Review`] finds them.

@@ -24,6 +24,11 @@ pub(super) fn recover(draft: &mut Draft, recovery: &RecoverFromTheft) -> Result<
     }
     let Some(rotation) = &recovery.rotation else { return Ok(()) };
     let suspects = &rotation.suspects;
+    if suspects.kept_sha256(draft.state) != rotation.kept_sha256 {
+        let message =
+            "a passkey or join rule has just changed: repeat the command; if this recurs, block the `web` port first";
+        return Err(Rejected::new(RejectedCode::Conflict, message));
+    }
     let is_alone = draft.state.rows::<Broker>().filter(|broker| !broker.removed).count() == 1;
     if !is_alone && let Some(Broker { name, .. }) = suspects.locked_out_broker(draft.state, draft.proposer) {
         let message =
@@ -99,7 +104,7 @@ mod tests {
     use crate::rows::{CaAuthority, EnrolKind, KeyShare, Passkey, SecretScope};
     use crate::testing::{self, NODE, Replica};
     use crate::theft::Review;
-    use crate::{Actor, Body, Envelope, Id};
+    use crate::{Actor, Body, Envelope, Id, RowChange, State};
 
     const THEFT_MS: u64 = 2_000_000;
 
@@ -154,6 +159,7 @@ mod tests {
     }
 
     fn rotation(replica: &Replica, confirmed: Vec<BrokerKey>) -> Body {
+        let suspects = review(replica, confirmed).suspects;
         let rotation = EmergencyRotation {
             expect_revision: replica.state.ca_revision(),
             successor: authority(5),
@@ -164,7 +170,8 @@ mod tests {
                 .map(|scope| AddSecretKey { scope: scope as i32, number: 1, shares: shares() })
                 .into(),
             owner_sha256: vec![40; 32],
-            suspects: review(replica, confirmed).suspects,
+            kept_sha256: suspects.kept_sha256(&replica.state),
+            suspects,
         };
         Body::RecoverFromTheft(RecoverFromTheft { stolen: Vec::new(), rotation: Some(Box::new(rotation)) })
     }
@@ -244,6 +251,30 @@ mod tests {
         assert!(replica.state.quarantined_holders(0).is_empty());
         replica.done(Actor::BROKER, rotation(&replica, Vec::new()));
         assert_eq!(Vec::from_iter(replica.state.quarantined_holders(0).iter().map(|it| it.subject)), [late]);
+    }
+
+    #[test]
+    fn a_join_rule_added_after_the_review_does_not_survive() {
+        let (mut replica, _) = robbed();
+        let planned = rotation(&replica, Vec::new());
+        let rule = "{kind: JoinRule, name: r, issuer: 'https://ci.test', audience: us, claims: {sub: job}, connector_group: g}";
+        replica.done(replica.owner(), testing::apply(testing::objects(rule)));
+        assert_eq!(replica.refused(Actor::BROKER, planned), RejectedCode::Conflict);
+        replica.done(Actor::BROKER, rotation(&replica, Vec::new()));
+        assert_eq!(replica.state.rows::<JoinRule>().count(), 0);
+    }
+
+    #[test]
+    fn a_new_passkey_outdates_the_review_but_a_sign_in_does_not() {
+        let kept = |count: usize, counter: u32| {
+            let passkeys = vec![Passkey { public_key: vec![1], counter, ..Passkey::default() }; count];
+            let row = Account { id: Some(Id::new(1, 90)), passkeys, ..Account::default() };
+            let value = Some(prost::Message::encode_to_vec(&row).into());
+            let rows = [RowChange { table: Account::TABLE as u8, key: row.key(), value }];
+            Suspects::default().kept_sha256(&State::load(Default::default(), rows).unwrap())
+        };
+        assert_eq!(kept(1, 0), kept(1, 5));
+        assert_ne!(kept(1, 0), kept(2, 0));
     }
 
     #[test]

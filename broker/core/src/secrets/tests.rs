@@ -281,7 +281,7 @@ fn an_emergency_keeps_secrets_whose_key_the_proposer_lacks() {
 }
 
 fn check_emergency(proposer_has: fn(&AddSecretKey) -> bool) {
-    use selvedge_domain::command::{CaStep, ChangeCa, EmergencyRotation, RecoverFromTheft};
+    use selvedge_domain::command::{CaStep, ChangeCa, EmergencyRotation, RecoverFromTheft, Suspects};
     use selvedge_domain::rows::{Broker, CaAuthority};
 
     let mut holders = KeyHolders::new(4);
@@ -315,6 +315,7 @@ fn check_emergency(proposer_has: fn(&AddSecretKey) -> bool) {
         sealing_key: own.sealing_key,
         secret_keys,
         owner_sha256: vec![40; 32],
+        kept_sha256: Suspects::default().kept_sha256(state),
         ..EmergencyRotation::default()
     };
     let recovery = RecoverFromTheft { stolen: Vec::new(), rotation: Some(Box::new(rotation)) };

@@ -128,6 +128,7 @@ pub async fn rotate(
         secret_keys: context.secrets.replacement_keys(&state, &own).map_err(failed)?,
         sealing_key: own.sealing_key,
         owner_sha256: selvedge_proto::identity::sha256(token.as_bytes()).to_vec(),
+        kept_sha256: suspects.kept_sha256(&state),
         suspects,
     };
     let body = Body::RecoverFromTheft(RecoverFromTheft { stolen: Vec::new(), rotation: Some(Box::new(rotation)) });
