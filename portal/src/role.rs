@@ -24,6 +24,10 @@ impl Role for Portal {
         let waiting = || match self.ready_site() {
             None => Some("waiting for settings from a broker".to_owned()),
             Some(site) if self.certificates.is_ready(&self.config.load(), site.hostname()) => None,
+            Some(site) if !site.has_start_page() => {
+                let is_ready = site.hostnames().map(|name| self.certificates.is_ready(&self.config.load(), name)).max();
+                (is_ready == Some(false)).then(|| "no application has a valid certificate".to_owned())
+            }
             Some(_) => Some("the start page has no valid certificate".to_owned()),
         };
         self.client.has_stream().err().map(|error| error.to_string()).or_else(waiting)

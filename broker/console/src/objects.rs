@@ -108,7 +108,7 @@ fn cells(object: &Object) -> Vec<String> {
         Object::Region(region) => vec![format!("{}, {}", region.latitude, region.longitude)],
         Object::Zone(zone) => vec![if zone.pass { "Fall back to system DNS" } else { "Do not resolve" }.to_owned()],
         Object::WebApplication(application) => vec![application.segment.clone(), application.hostname.clone()],
-        Object::PortalGroup(group) => vec![group.origin(&group.hostname)],
+        Object::PortalGroup(group) => vec![group.start_page().unwrap_or_default()],
         Object::Posture(profile) => {
             let files = profile.files.iter().map(|it| &it.path).chain(profile.certificate.iter().map(|it| &it.path));
             let checks: Vec<String> = profile.facts.keys().chain(files).cloned().collect();

@@ -395,6 +395,8 @@ impl Broker {
                 acme: config.acme.clone(),
                 packages: config.web.packages.clone(),
                 websocket: config.web.websocket,
+                is_behind_web_server: config.listen_local.is_some(),
+                reached: Arc::default(),
                 forwarded_for_from: config.web.forwarded_for_from.clone(),
             },
             login: login::Settings {

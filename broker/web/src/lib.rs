@@ -140,6 +140,10 @@ pub struct Site {
     pub packages: std::path::PathBuf,
     /// Connections to the edge and to the web listener may come inside WebSockets.
     pub websocket: bool,
+    /// A web server has the public port.
+    pub is_behind_web_server: bool,
+    /// Set once a connection has arrived at the port that such a web server uses.
+    pub reached: Arc<OnceLock<()>>,
     /// Web servers that terminate TLS, and name each caller in `X-Forwarded-For`.
     pub forwarded_for_from: Vec<ipnet::IpNet>,
 }

@@ -391,7 +391,7 @@ fn summary(object: &Object) -> String {
             format!("{} to {}", it.segment_group, output::some_of(&[&it.users[..], &it.groups].concat()))
         }
         Object::Organisation(organisation) => organisation.title().to_owned(),
-        Object::PortalGroup(group) => group.origin(&group.hostname),
+        Object::PortalGroup(group) => group.start_page().unwrap_or_default(),
         Object::WebApplication(web) => format!("{} to {}, at {}", web.hostname, web.segment, web.portal_group),
         Object::Group(group) => output::some_of(&group.users),
         Object::Posture(posture) => {

@@ -205,7 +205,9 @@ pub async fn setup(args: Setup) -> anyhow::Result<ExitCode> {
 pub(super) async fn portal_names(client: &Client) -> anyhow::Result<Vec<String>> {
     let list: ObjectList = client.read("/api/v1/objects", &[]).await?;
     let name = |object| match object {
-        Object::PortalGroup(group) if group.name == PortalGroup::BUILT_IN => Some(group.hostname),
+        Object::PortalGroup(group) if group.name == PortalGroup::BUILT_IN => {
+            Some(group.hostname).filter(|name| !name.is_empty())
+        }
         Object::WebApplication(web) if web.portal_group == PortalGroup::BUILT_IN => Some(web.hostname),
         _ => None,
     };

@@ -60,6 +60,9 @@ impl ApplyPut {
         {
             return true;
         }
+        if matches!(&self.object, Some(spec::Object::PortalGroup(it)) if it.hostname.is_empty()) {
+            return true;
+        }
         if matches!(&self.object, Some(spec::Object::Channel(_) | spec::Object::Delegation(_))) {
             return true;
         }

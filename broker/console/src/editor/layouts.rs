@@ -178,7 +178,12 @@ const PORTAL_GROUP: Layout = &[section(
     "",
     &[
         NAME,
-        required("hostname", "Public host name of the start page", Text, "For example, apps.example.com"),
+        optional(
+            "hostname",
+            "Public host name of the start page",
+            Text,
+            "For example, apps.example.com. Without one, users sign in at each application",
+        ),
         optional("port", "Port", Whole, "Default: 443"),
         optional("login_life_s", "Sign-in lifetime", Whole, "In seconds. Default: 8 hours"),
     ],

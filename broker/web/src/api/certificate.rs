@@ -43,6 +43,11 @@ fn view(context: &Context) -> CertificateView {
 
 pub(super) fn findings(context: &Context, broker: &str, now_ms: u64) -> Option<Finding> {
     let CertificateView { name, source, ends_ms, error } = view(context);
+    if crate::server::front::is_awaited(context) {
+        let message = format!("no certificate for `{name}` yet: no connection has come through the web server");
+        let next = "install the configuration that `selvedge setup --behind` prints, and open the console";
+        return Some(Finding::new("acme_failed", name, message, next));
+    }
     if let Some(error) = error {
         let message = format!("cannot obtain a certificate for `{name}`: {error}");
         let next = match context.site.acme.as_ref().is_some_and(|settings| is_deferred(context, settings)) {

@@ -201,6 +201,7 @@ fn place(own: &SignedIn, login: &Login) -> String {
     let portal = login.browser.as_ref().and_then(|browser| own.state.by_id::<PortalGroup>(browser.group));
     match (device, portal) {
         (Some(device), _) => format!("Client on {}", device.name),
+        (None, Some(group)) if group.spec.hostname.is_empty() => "A web application".to_owned(),
         (None, Some(group)) => format!("Web applications at {}", group.spec.hostname),
         _ if login.id == own.login.id => "This page".to_owned(),
         _ => "Account page, console or CLI".to_owned(),

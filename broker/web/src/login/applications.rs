@@ -55,7 +55,7 @@ impl Applications {
         let setup = context.client_setup(headers).await;
         let state = context.cluster.state();
         let portals =
-            state.rows::<PortalGroup>().map(|row| (row.spec.origin(&row.spec.hostname), row.spec.hostname)).collect();
+            state.rows::<PortalGroup>().filter_map(|row| Some((row.spec.start_page()?, row.spec.hostname))).collect();
         Ok(Self { list, portals, setup, public_url: context.login.public_url.clone() })
     }
 }

@@ -193,6 +193,7 @@ fn is_due(context: &Context, settings: &Settings, may_change_authority: bool) ->
     let is_free = |row: WebCertificate| row.broker == context.cluster.node() || row.reserved_until_ms <= now_ms;
     context.public.row().is_none_or(is_free)
         && !is_deferred(context, settings)
+        && !super::front::is_awaited(context)
         && is_wanted(context, may_change_authority.then_some(settings))
 }
 

@@ -5,6 +5,7 @@ pub(crate) mod acme;
 pub(super) mod certificate;
 mod drain;
 mod eviction;
+pub(crate) mod front;
 pub(super) mod input;
 pub(super) mod limit;
 pub(super) mod listener;

@@ -20,7 +20,7 @@ All tokens, invitations, sign-ins and administrators' roles were revoked. Next:
      accepts backups that the thief signs: use it only for copies that the thief could never write to.
   2. Undo every change above that you do not recognise.
   3. Invite an owner with `sudo selvedge cluster recover-owner`, and assign roles again.
-  4. Revoke any connector that ran on the stolen server. Answer quarantined machines with `selvedge cluster readmit`.
+  4. Revoke any connector or portal on the stolen server. Answer quarantined machines with `selvedge cluster readmit`.
   5. Replace the secrets above and those in the broker's files. Revoke its public web certificate, and the refresh
      tokens at your identity provider.
   6. Hand out the new fingerprint, and remove the old CA from browsers. If your own CA signed the old intermediates,
