@@ -2,6 +2,8 @@
 # shellcheck shell=bash disable=SC2154
 declare -A addresses=([fra-1]=11 [dub-1]=12 [iad-1]=13 [azure]=21 [google]=22 [gateway]=23)
 for name in fra-1 dub-1 iad-1; do echo "198.51.100.${addresses[$name]} $name.access.example.com"; done >>hosts
+# Otherwise the bridge changes its address as machines come and go.
+ip link set internet address 02:00:00:00:00:01
 mkdir secrets
 python3 "$ROOT/e2e/tests/clouds/services.py" &>services.log &
 
@@ -56,10 +58,11 @@ token connector --target default >secrets/gateway
 for name in azure google gateway; do launch $name; done
 logs azure 'error: 403'
 logs gateway "not a gateway's join token"
-token connector --target default --uses 9 --ephemeral >secrets/connector
+# Not ephemeral: such a connector is removed only after an hour.
+token connector --target default --uses 9 >secrets/connector
 token gateway --target vnet --uses 2 >secrets/gateway
 for name in azure google gateway; do logs $name 'is set up'; done
-ip netns exec gateway nft delete table inet wall
+ip netns exec gateway nft 'add table inet wall; delete table inet wall'
 ip -n iad-1 route add 10.20.0.10 via 198.51.100.23
 eventually 200 curl -sS -o /dev/null -w '%{http_code}' http://198.51.100.23:8091/readyz
 eventually 'the wiki' on iad-1 'curl -sS -m 5 http://10.20.0.10:8080/'
@@ -68,7 +71,8 @@ step 'a removed connector returns, and a revoked one does not'
 admin connector revoke azure >/dev/null
 admin connector delete google --force >/dev/null
 eventually google admin connector list
-logs azure 'failed to start'
+# Waits for its second attempt.
+eventually enrolled on azure 'sudo journalctl --unit selvedge-boot | grep "enrolled connector" | sed 1d'
 [[ $(admin connector list | grep -c azure) == 1 ]] || fail 'a revoked connector has enrolled again'
 
 step 'no secret is in a log or in the state'
