@@ -95,7 +95,7 @@ replace gateway
 logs gateway 'is set up'
 
 step 'a replaced first broker joins instead of creating a cluster'
-sed -i 's|//fra-1\.|//dub-1.|' dub-1/root/root/.config/selvedge/*
+sed -i 's|//fra-1\.|//dub-1.|' dub-1/root/root/.config/selvedge/contexts*
 replace fra-1
 logs fra-1 ResourceNotFoundException
 admin broker delete fra-1 >/dev/null
