@@ -30,7 +30,7 @@ launch() {
 logs() { eventually "$2" on "$1" 'sudo journalctl --unit selvedge-boot --output cat'; }
 admin() { on dub-1 "sudo /usr/local/bin/selvedge $*"; }
 token() { admin "key create --json --kind $*" | jq -er .join_token; }
-count_voters() { echo "$(admin cluster status | grep -cE '(fra|dub|iad)-1 .*(leader|voter)') voters"; }
+count_voters() { admin cluster status --json | jq -r '.brokers | map(select(.raft == "voter")) | "\(length) voters"'; }
 
 step 'three brokers form a cluster, in any order'
 for name in dub-1 fra-1 iad-1; do launch $name; done
