@@ -4,7 +4,7 @@ services:
   broker:
     ports: !override
       # Never publish this port on other addresses: whoever connects to it can claim any source address.
-      - 127.0.0.1:8443:8443
+      - 127.0.0.1:543:543
     environment:
       SELVEDGE_SETUP_BEHIND: ${SELVEDGE_SETUP_BEHIND:?set it in .env to nginx, caddy or traefik}
       # The host connects from the gateway of the network below.

@@ -13,7 +13,7 @@ stop_all() {
   running=()
 }
 
-save_snippet() { sed -n '/^# BEGIN Selvedge/,/^# END Selvedge/p' >snippet.yaml && [[ -s snippet.yaml ]]; }
+save_snippet() { sed -n 's/your-app.example.com/wiki.example.com/; /^# BEGIN Selvedge/,/^# END Selvedge/p' >snippet.yaml && [[ -s snippet.yaml ]]; }
 
 # Each web server also has a site of its own, blog.example.com.
 start_nginx() {
@@ -67,9 +67,8 @@ browse() {
 
 # publish CLI...
 publish() {
-  eventually "$@" cluster status
   "$@" user create ann@example.com --group sales | grep -o 'https://.*/login/invitation.*' >invitation
-  "$@" app add wiki.internal:8080 --allow sales --web wiki.example.com
+  eventually "$@" app add wiki.internal:8080 --allow sales --web wiki.example.com
 }
 
 # check_from_outside CLI...
@@ -108,9 +107,9 @@ check_administrators_sign_in() {
 # Only the web server can say who calls, and it has to.
 check_forwarded_addresses() {
   local url=https://access.example.com/api/v1/cluster
-  says 'X-Forwarded-For' curl -ksS --connect-to ::127.0.0.1:8443 $url
-  says 'forwarded_for_from' curl -ksS --connect-to ::127.0.0.1:8444 -H 'X-Forwarded-For: 203.0.113.9' $url
-  says 'admin_from' curl -ksS --connect-to ::127.0.0.1:8443 -H 'X-Forwarded-For: 127.0.0.1, 203.0.113.9' $url
+  says 'X-Forwarded-For' curl -ksS --connect-to ::127.0.0.1:543 $url
+  says 'forwarded_for_from' curl -ksS --connect-to ::127.0.0.1:544 -H 'X-Forwarded-For: 203.0.113.9' $url
+  says 'admin_from' curl -ksS --connect-to ::127.0.0.1:543 -H 'X-Forwarded-For: 127.0.0.1, 203.0.113.9' $url
   outside ip address replace 192.0.2.9/24 dev eth0
   says 'admin_from' outside curl -sS --interface 192.0.2.9 -H 'X-Forwarded-For: 127.0.0.1' $url
 }
@@ -134,8 +133,7 @@ on_the_host() {
   selvedge setup access.example.com --behind "$1" --tls "$2" --connector "${wiki:?}:8080" | save_snippet
   # Administration works before the web server does.
   start broker env SELVEDGE_BROKER_WEB_ADMIN_FROM=127.0.0.1,192.0.2.0/30 selvedge broker --config /etc/selvedge/broker.toml
-  publish selvedge
-  selvedge setup access.example.com --behind "$1" | save_snippet
+  eventually selvedge cluster status
   "start_$1"
   eventually curl -fsS https://blog.example.com
   [[ $2 == terminate ]] || eventually grep 'obtained a certificate' broker.log
@@ -146,6 +144,8 @@ on_the_host() {
   if grep advertises health.txt; then fail "the broker does not reach itself"; fi
   start connector selvedge connector run --config /etc/selvedge/connector.toml
   start portal selvedge portal attach --dir /var/lib/selvedge-portal
+  publish outside selvedge
+  says wiki.example.com selvedge setup access.example.com --behind "$1"
   check_from_outside outside selvedge
   eventually from_page $page 'selvedge health'
   says fingerprint\|TLS outside env SELVEDGE_PIN="$(printf '%064d' 0)" selvedge cluster status
@@ -154,6 +154,7 @@ on_the_host() {
   [[ $2 == passthrough ]] || check_forwarded_addresses
   [[ $* != 'nginx terminate' ]] || join_second_broker
   kill -KILL "${running[0]}"
+  wait "${running[0]}" 2>/dev/null || true
   running=("${running[@]:1}")
   [[ $2 == passthrough ]] || eventually says 'cannot reach the broker' outside selvedge cluster status
   stop_all
@@ -168,7 +169,6 @@ in_containers() {
   eventually says 'END Selvedge' docker compose logs broker
   docker compose logs --no-log-prefix broker | save_snippet
   publish "${cli[@]}"
-  sed -i 's/^apps.access.example.com/&, wiki.example.com/' snippet.yaml
   start_caddy
   check_from_outside "${cli[@]}"
   docker compose down -v

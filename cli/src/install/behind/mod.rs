@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 
 use crate::output;
 
-const LISTEN_PORT: u16 = 8_443;
+/// Privileged, so that no other user can take it while the broker is stopped, and pose as the sign-in page.
+const LISTEN_PORT: u16 = 543;
 /// Brokers use mutual TLS with each other, which cannot pass a web server that terminates TLS.
 const PEER_PORT: u16 = 7_443;
 
@@ -24,7 +25,7 @@ pub(super) struct Behind {
     /// With `--behind`: what the web server does with TLS (default: `passthrough`; for Caddy, `terminate`)
     #[arg(long, value_name = "MODE", requires = "behind")]
     tls: Option<Tls>,
-    /// With `--behind`: the address that the web server connects to (default: 127.0.0.1:8443)
+    /// With `--behind`: the address that the web server connects to (default: 127.0.0.1:543)
     #[arg(long, value_name = "ADDR", requires = "behind")]
     listen: Option<SocketAddr>,
     /// With `--behind`: the address or network that the web server connects from; may be repeated (default: 127.0.0.1)
@@ -189,7 +190,7 @@ mod tests {
             assert_eq!(config.acme.is_none(), behind.terminates());
             assert_eq!(config.peer.advertised() == "a.example:7443", behind.terminates());
             let text = snippet::render(behind.behind.unwrap(), &config, &["wiki.example".to_owned()]).unwrap();
-            assert!(["a.example", "wiki.example", "127.0.0.1:8443"].iter().all(|part| text.contains(part)), "{text}");
+            assert!(["a.example", "wiki.example", "127.0.0.1:543"].iter().all(|part| text.contains(part)), "{text}");
             assert!(!text.contains('@'), "{text}");
         }
     }
@@ -198,7 +199,7 @@ mod tests {
     fn options_that_cannot_work_are_refused() {
         for (words, why) in [
             ("caddy --tls passthrough", "--tls terminate"),
-            ("nginx --listen 0.0.0.0:8443", "--proxy-from"),
+            ("nginx --listen 0.0.0.0:543", "--proxy-from"),
             ("nginx --listen 127.0.0.1:65535", "65533"),
             ("nginx --listen 127.0.0.1:9442", "already used"),
             ("nginx --proxy-from 0.0.0.0/0", "any address"),

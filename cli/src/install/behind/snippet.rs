@@ -30,10 +30,10 @@ pub(super) fn render(server: Server, config: &Valid, portal_names: &[String]) ->
     let (_, port) = advertised.rsplit_once(':').context("`web.advertise` has no port")?;
     let hosts = config.web_hosts();
     let name = hosts.first().context("the broker has no name")?;
-    let start_page = format!("apps.{name}");
+    let placeholder = "your-app.example.com".to_owned();
     let mut portal: BTreeSet<&String> = portal_names.iter().filter(|name| !hosts.contains(name)).collect();
     if portal.is_empty() {
-        portal.insert(&start_page);
+        portal.insert(&placeholder);
     }
     let (form, separator) = match (server, is_terminated) {
         (Server::Nginx, false) => ("@ONE@ @UPSTREAM@;", "\n        "),
