@@ -325,7 +325,11 @@ pub(super) fn sign_out(site: &Site) -> Response {
 }
 
 pub(super) fn signed_out(site: &Site) -> Response {
-    let text = "On a shared computer, also close the browser: you may still be signed in to your identity provider.";
+    let text = if site.has_start_page() {
+        "On a shared computer, also close the browser: you may still be signed in to your identity provider."
+    } else {
+        "On a shared computer, also close the browser: you may still be signed in to other applications."
+    };
     let link = Some(("Sign in again", "/".to_owned()));
     html(StatusCode::OK, &Notice { branding: &site.branding, heading: "You are signed out", text, link, denial: "" })
 }

@@ -17,7 +17,8 @@ pub struct PortalGroup {
     #[prost(string, tag = "1")]
     pub name: String,
     /// Public host name of the start page. Without one, users sign in at each application separately.
-    #[serde(default, skip_serializing_if = "is_default")]
+    // Written even if it is empty: earlier CLIs require the field.
+    #[serde(default)]
     #[prost(string, tag = "2")]
     pub hostname: String,
     /// Port at which browsers reach the start page and every application; 443 by default.

@@ -75,8 +75,15 @@ fn browser(state: &State, group: Id, grant: &[u8]) -> Result<(rows::Login, Strin
     let login: rows::Login = find(state, &signed.grant.login)?;
     let browser = login.browser.as_ref().ok_or(INVALID)?;
     // The code of a login that was made at one application begins with its host name.
+    // It must not gain a start page's powers if that name is reused.
+    let is_application =
+        |hostname: &str| state.by_id::<PortalGroup>(group).is_some_and(|own| own.spec.hostname != hostname);
     let is_valid = browser.group == group
-        && signed.grant.code.split_once('@').is_none_or(|(only, _)| only == signed.grant.hostname)
+        && signed
+            .grant
+            .code
+            .split_once('@')
+            .is_none_or(|(only, _)| only == signed.grant.hostname && is_application(only))
         && verify_slices_are_equal(&sha256(&[signed.grant.code.as_bytes()]), &browser.code_sha256).is_ok()
         && signed.is_signed_by(&browser.key);
     if is_valid { Ok((login, signed.grant.hostname)) } else { Err(INVALID) }

@@ -174,7 +174,13 @@ fn destination(context: &Context, target: &str) -> String {
     }
     let url = reqwest::Url::parse(target).ok();
     let host = url.as_ref().and_then(|url| url.host_str()).unwrap_or_default();
-    let groups: Vec<PortalGroup> = context.cluster.state().rows().collect();
+    let state = context.cluster.state();
+    let (direct, groups): (Vec<_>, Vec<_>) =
+        state.rows::<PortalGroup>().partition(|group| group.spec.hostname.is_empty());
+    // A group without a start page does not hide its names.
+    if let Some(group) = direct.iter().find(|group| state.web_application_at(group.id(), host).is_some()) {
+        return format!("{}{}", group.spec.origin(host), url.as_ref().map_or("/", reqwest::Url::path));
+    }
     let is_above = |group: &&PortalGroup| format!(".{host}").ends_with(&format!(".{}", group.spec.hostname));
     let nearest = groups.iter().filter(is_above).max_by_key(|group| group.spec.hostname.len());
     let Some(group) = nearest.or(groups.first().filter(|_| groups.len() == 1)) else {
