@@ -32,7 +32,7 @@ fn one_command_publishes_through_the_brokers_port_and_a_deleted_portal_stays_out
     let deployment = &mut shop.deployment;
     attach(deployment);
     deployment.connector("connector", &["app.internal"]);
-    assert!(deployment.get("/api/v1/portals")["portals"][0].is_null());
+    assert_eq!(deployment.get("portals")["portals"], serde_json::json!([]));
 
     let application = Application::start();
     let target = format!("app.internal:{}", application.address.port());
@@ -58,7 +58,7 @@ fn one_command_publishes_through_the_brokers_port_and_a_deleted_portal_stays_out
     let config = deployment.path("portal.toml");
     deployment.spawn("portal", &["portal", "run", "--config", text(&config)]);
     wait("the broker's refusal", || deployment.log_of(0).contains("cannot enrol by itself"));
-    assert!(deployment.get("/api/v1/portals")["portals"][0].is_null());
+    assert_eq!(deployment.get("portals")["portals"], serde_json::json!([]));
 }
 
 #[test]
@@ -69,5 +69,5 @@ fn a_web_application_is_published_with_one_form_in_a_browser() {
     // Creates the connector group, as `setup` does.
     deployment.ok(&["app", "add", "git.internal:22"]);
     deployment.browser_script("publish.js", &[]).run(|_: &str| String::new());
-    wait("the portal", || deployment.get("/api/v1/portals")["portals"][0]["up"] == true);
+    wait("the portal", || deployment.get("portals")["portals"][0]["up"] == true);
 }
