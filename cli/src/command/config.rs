@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use crate::args::Global;
 use crate::install::BROKER_CONFIG;
+use crate::install::container::locate_config;
 use crate::{FAILED, hint, output};
 
 /// Longest wait for a broker to reload its configuration.
@@ -97,7 +98,7 @@ impl OfBroker {
 
 impl Flags {
     fn sources(&self, file: &std::path::Path, global: &Global) -> Sources {
-        let mut sources = Sources::environment(&crate::install::container::locate_config(file));
+        let mut sources = Sources::environment(&locate_config(file));
         let set = self.set.iter().map(|(field, value)| (format!("--set {field}"), field.clone(), value.clone()));
         sources.flags.extend(set);
         // These global flags are configuration values too. clap also fills them from the environment, which is a source
@@ -140,7 +141,7 @@ fn check(of: &File, global: &Global, as_json: bool) -> anyhow::Result<ExitCode> 
             output::line(problem)?;
         }
         match problems.len() {
-            0 => output::line(format_args!("{}: no problems", of.file.display()))?,
+            0 => output::line(format_args!("{}: no problems", locate_config(&of.file).display()))?,
             1 => output::line("1 problem")?,
             more => output::line(format_args!("{more} problems"))?,
         }

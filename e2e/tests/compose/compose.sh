@@ -4,7 +4,8 @@
 page() { from_page docs/how-to/run-with-compose.md "$1"; }
 admin() { (cd "${scratch:?}" && docker compose exec broker selvedge "$@"); }
 new_token() { admin "$@" | grep -o '[a-z]*@[^ ]*/svj1[^ ]*' | sed -n 1p; }
-reaches_wiki() { eventually says 'hello from the wiki' outside curl -sS --max-time 10 127.0.0.1:8081; }
+sign_in() { new_token code create --user ann@example.com | outside selvedge client enrol --code -; }
+reaches_wiki() { eventually says 'hello from the wiki' outside selvedge run -- curl -sS --max-time 10 wiki.internal:8080; }
 
 # machine NAME VARIABLE...: continues in a directory of its own, with these lines in .env.
 machine() {
@@ -26,8 +27,7 @@ says 'matches no key' admin container remove-key <<<'a damaged copy'
 page remove-key
 [[ -s root.key && ! -e engine/selvedge_broker/root.key ]] || fail "the root key was not moved"
 page 'app create' >/dev/null
-new_token code create --user ann@example.com | outside selvedge client enrol --code -
-outside selvedge client connect wiki.internal:8080 --listen 8081 &>client.log &
+sign_in
 reaches_wiki
 admin config check
 admin ca status --local >/dev/null
@@ -51,6 +51,8 @@ page --restore >restore.log
 admin cluster release --everything "$(sed -n 's/.*--everything //p' restore.log)"
 echo "SELVEDGE_JOIN_TOKEN=$(new_token connector create server --replace)" >>.env
 docker compose up -d --wait
+admin user reset owner --owner >/dev/null
+sign_in
 reaches_wiki
 
 step "a revoked connector gets no new token"
