@@ -102,7 +102,7 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Gateway(gateway::Command::Run(file)) => return service::gateway(&file.config, &global).await,
         Command::Agent(agent::Command::Run(file)) => return service::agent(&file.config, &global).await,
         Command::Portal(portal::Command::Run(file)) => return service::portal(&file.config, &global).await,
-        Command::Portal(portal::Command::Attach { dir }) => return portal::attach(&dir, &global).await,
+        Command::Portal(portal::Command::Attach { dir }) => return portal::attach(dir, &global).await,
         Command::Kubernetes(command) => return kubernetes::run(command, &global).await,
         Command::Client(command) => {
             return selvedge_client::command::run(command, global.context.as_deref(), &global.logs).await;

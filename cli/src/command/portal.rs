@@ -1,6 +1,6 @@
 //! `selvedge portal`
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use selvedge_api::Verbatim;
@@ -39,8 +39,9 @@ pub enum Command {
     /// In a container: run the built-in portal, behind the port of the broker that shares `/run/selvedge-portal`
     Attach {
         /// Directory for its state and its `portal.toml`, which is rewritten from `SELVEDGE_SETTINGS` at every start
-        #[arg(long, value_name = "DIR", default_value = "/var/lib/selvedge")]
-        dir: PathBuf,
+        /// (default: `SELVEDGE_VOLUME`, or /var/lib/selvedge)
+        #[arg(long, value_name = "DIR")]
+        dir: Option<PathBuf>,
     },
     /// Check a portal's configuration file and the certificates that it names
     Check(File),
@@ -56,7 +57,7 @@ pub struct File {
     pub config: PathBuf,
 }
 
-pub async fn attach(dir: &Path, global: &Global) -> anyhow::Result<ExitCode> {
+pub async fn attach(dir: Option<PathBuf>, global: &Global) -> anyhow::Result<ExitCode> {
     let file = crate::install::container::configure_built_in_portal(dir)?;
     super::service::portal(&file, global).await
 }
@@ -64,7 +65,7 @@ pub async fn attach(dir: &Path, global: &Global) -> anyhow::Result<ExitCode> {
 pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
         Command::Run(file) => return super::service::portal(&file.config, global).await,
-        Command::Attach { dir } => return attach(&dir, global).await,
+        Command::Attach { dir } => return attach(dir, global).await,
         Command::Enrol(args) => return connector::enrol(args, EnrolKind::Portal).await,
         Command::Check(file) => {
             portal::check(&Config::load(&file.config)?)?;

@@ -41,11 +41,17 @@ impl JoinToken {
 
     /// Errors do not repeat the text, which is a secret.
     pub(super) fn parse(text: &str) -> anyhow::Result<Self> {
-        let parts = text.trim().split_once('@').and_then(|(kind, rest)| Some((kind, rest.split_once('/')?)));
+        let parts = text
+            .trim()
+            .trim_matches(['"', '\''])
+            .split_once('@')
+            .and_then(|(kind, rest)| Some((kind, rest.split_once('/')?)));
         let (kind, (addresses, secret)) = parts.context(
             "not a join token, which looks like `connector@HOST:443/svj1.…`; `selvedge key create` prints one",
         )?;
-        let kind = Kind::from_str(kind, false).ok().context("the join token begins with an unknown kind of machine")?;
+        let kind = Kind::from_str(kind, false).ok().context(
+            "the join token begins with an unknown kind of machine: give only the token, `KIND@HOST:443/svj1.…`",
+        )?;
         let endpoints: Vec<_> = addresses.split(',').map(|address| format!("https://{address}")).collect();
         ensure!(endpoints.len() <= ADDRESSES_MAX, "a join token has at most {ADDRESSES_MAX} addresses");
         Self::new(kind, &endpoints, &secret.replacen(IN_TOKEN, ALONE, 1))

@@ -98,7 +98,10 @@ async fn find_token(args: &Join, volume: &Volume) -> anyhow::Result<Option<JoinT
     let path = args.token_file.as_deref().unwrap_or(Path::new(OFFERED_TOKEN));
     let mut token = read_token(path)?;
     if token.is_none() {
-        warn(format_args!("`SELVEDGE_JOIN_TOKEN` is not set: waiting for a join token in `{}`", path.display()));
+        warn(format_args!(
+            "waiting for a join token: `{}` is missing or empty, and `SELVEDGE_JOIN_TOKEN` is not set",
+            path.display()
+        ));
     }
     while token.is_none() {
         tokio::time::sleep(POLL).await;

@@ -32,6 +32,9 @@ pub fn with_variables(
         let variable = variable.to_string_lossy();
         let Some(suffix) = variable.strip_prefix(&prefix) else { continue };
         let value = value.to_str().with_context(|| format!("`{variable}` is not UTF-8"))?.trim();
+        // `docker run --env-file` keeps quotes.
+        let value =
+            ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote)).unwrap_or(value);
         // clap reads the token itself, and keeps it out of its messages.
         if value.is_empty() || variable == "SELVEDGE_JOIN_TOKEN" {
             continue;
@@ -81,6 +84,7 @@ mod tests {
             ("setup --foreground", "SETUP_NO_ACME", "true", "--no-acme"),
             ("setup --foreground", "SETUP_NO_ACME", "false", ""),
             ("setup --foreground", "SETUP_PORT", "", ""),
+            ("setup --foreground", "SETUP_PORT", "'1'", "--port=1"),
             ("setup --foreground --port 1", "SETUP_PORT", "2", ""),
             ("setup --foreground --restore a --recovery-key b", "SETUP_PUBLIC_NAME", "a.example", ""),
             ("setup a.example", "SETUP_PORT", "2", ""),

@@ -79,8 +79,8 @@ impl Volume {
 }
 
 /// Writes the configuration for `portal attach`, and returns its path.
-pub fn configure_built_in_portal(dir: &Path) -> anyhow::Result<PathBuf> {
-    let volume = Volume(dir.to_owned());
+pub fn configure_built_in_portal(dir: Option<PathBuf>) -> anyhow::Result<PathBuf> {
+    let volume = dir.map_or_else(Volume::from_environment, Volume);
     volume.check_role(Kind::Portal)?;
     volume.configure(Kind::Portal, json!({ "state": volume.state(Kind::Portal).to_string_lossy(), "broker": {} }))
 }
