@@ -167,6 +167,10 @@ async fn hand_over(config: &Valid, secret: &Secret) -> anyhow::Result<()> {
     let key = fs::read_to_string(root_key(config)).ok();
     let mut values = BTreeMap::from([("pin", &*pin), ("token", &*token)]);
     values.extend(key.as_deref().map(|key| ("root.key", key)));
+    // The permission was for this cluster only.
+    if secret.read().await.context("cannot read the Secret")?.contains_key("create") {
+        values.insert("create", "false");
+    }
     secret.add(&values).await.context("cannot write the Secret")?;
     if key.is_some() {
         fs::remove_file(root_key(config))?;

@@ -5,9 +5,10 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use selvedge_client::command::joining;
+use anyhow::Context as _;
+use selvedge_client::command::{host_name, joining};
 use selvedge_kubernetes::{publisher, rollout};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::args::Global;
 use crate::output;
@@ -30,6 +31,16 @@ pub enum Command {
         /// The brokers' StatefulSet, in the namespace of this pod or of the kubeconfig's context
         #[arg(value_name = "NAME")]
         stateful_set: String,
+    },
+    /// Wait until the brokers with lower numbers than this pod's are ready; for the chart's preStop hook
+    #[command(hide = true)]
+    WaitToStop {
+        /// The domain of this namespace's Services, such as `selvedge.svc.cluster.local`
+        #[arg(long)]
+        domain: String,
+        /// Give up after this many seconds
+        #[arg(long)]
+        timeout_s: u64,
     },
 }
 
@@ -57,7 +68,18 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
         #[cfg(feature = "broker")]
         Command::Form(args) => super::form::run(args, global).await,
         Command::CheckUpgrade { stateful_set } => check_upgrade(&stateful_set).await,
+        Command::WaitToStop { domain, timeout_s } => wait_to_stop(&domain, Duration::from_secs(timeout_s)).await,
     }
+}
+
+async fn wait_to_stop(domain: &str, limit: Duration) -> anyhow::Result<ExitCode> {
+    let host = host_name()?;
+    let pod = host.split('.').next().and_then(|pod| pod.rsplit_once('-'));
+    let pod = pod.and_then(|(stateful_set, number)| Some((stateful_set, number.parse::<u16>().ok()?)));
+    let (stateful_set, number) = pod.with_context(|| format!("`{host}` is not a pod of a StatefulSet"))?;
+    let waited = timeout(limit, rollout::wait_to_stop(stateful_set, number, domain)).await;
+    waited.context("stopping although another broker is still down")?;
+    Ok(ExitCode::SUCCESS)
 }
 
 async fn check_upgrade(stateful_set: &str) -> anyhow::Result<ExitCode> {

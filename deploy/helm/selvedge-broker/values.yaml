@@ -6,6 +6,7 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 # The name of the objects and the service account; that of the release if empty. Subcharts of one chart need different ones.
+# Never change it after the installation: the brokers would get empty volumes and an empty Secret.
 fullnameOverride: ""
 
 cluster:
@@ -61,6 +62,8 @@ storage:
 
 # Refuse an upgrade or rollback that would stop a broker while another is down.
 upgradeCheck: true
+# How long a deleted pod keeps running while a broker with a lower number is down.
+quorumWaitSeconds: 3600
 # How long a stopping broker waits for sessions that cannot move.
 drainSeconds: 20
 # More settings of broker.toml, such as {acme: {agree_to_terms: true}}.

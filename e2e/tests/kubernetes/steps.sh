@@ -161,12 +161,16 @@ helm_upgrade_rolls_the_brokers_while_a_session_continues() {
   expect '"0 restarts"' restarts selvedge
 }
 
+break_the_first_broker() {
+  kubectl --namespace selvedge set image pod/selvedge-0 broker=registry.example.com/busybox:1
+  kubectl --namespace selvedge wait pod/selvedge-0 --for condition=Ready=false --timeout 90s
+}
+
 an_upgrade_stops_no_broker_while_another_is_down() {
   generation() { kubectl --namespace selvedge get statefulset selvedge --output 'jsonpath=[{.metadata.generation}]'; }
   local before
   before="$(generation)"
-  kubectl --namespace selvedge set image pod/selvedge-0 broker=registry.example.com/busybox:1
-  kubectl --namespace selvedge wait pod/selvedge-0 --for condition=Ready=false --timeout 90s
+  break_the_first_broker
   pod_ids >old.pods
   sed -i 's/sessions: 40000/sessions: 41000/' brokers.yaml
   expect 'not ready: selvedge-0' helm upgrade selvedge ./selvedge-broker-*.tgz --namespace selvedge -f brokers.yaml
@@ -177,6 +181,21 @@ an_upgrade_stops_no_broker_while_another_is_down() {
   roll_out selvedge statefulset/selvedge
   expect '3 new' new_pods
   echoes 'after the repair'
+}
+
+a_rollout_without_helm_keeps_the_quorum_while_a_broker_is_down() {
+  break_the_first_broker
+  pod_ids >old.pods
+  kubectl --namespace selvedge rollout restart statefulset/selvedge
+  eventually Terminating kubectl --namespace selvedge get pod selvedge-2
+  # Longer than a pod otherwise has to stop.
+  expect 'timed out' kubectl --namespace selvedge wait pod/selvedge-2 --for delete --timeout 45s
+  expect '0 new' new_pods
+  selvedge user create dave
+  kubectl --namespace selvedge delete pod selvedge-0
+  roll_out selvedge statefulset/selvedge
+  expect '3 new' new_pods
+  echoes 'after the restart'
 }
 
 the_disruption_budget_protects_the_quorum() {
@@ -405,6 +424,7 @@ only_a_cluster_at_the_public_url_prevents_a_new_one() {
   kubectl --namespace site delete persistentvolumeclaim/data-site-0 pod/site-0
   eventually 'a cluster answers at https://site-pods' log_of site
   helm uninstall site --namespace site
+  eventually 'No resources' kubectl --namespace site get pods
 
   install twin https://access.example.com 1
   eventually 'a cluster answers at https://access.example.com' log_of twin
@@ -415,6 +435,7 @@ only_a_cluster_at_the_public_url_prevents_a_new_one() {
   eventually 'cannot tell whether a cluster' log_of proxy
   block sh stringData | sed s/selvedge/proxy/g | bash -e
   eventually 'created the cluster' log_of proxy
+  expect false kubectl --namespace proxy get secret proxy-cluster --output 'go-template={{base64decode .data.create}}'
   helm uninstall proxy --namespace proxy
 }
 
@@ -471,6 +492,7 @@ step the_service_disappears_with_its_annotation
 step kubectl_reaches_the_api_server_through_selvedge
 step helm_upgrade_rolls_the_brokers_while_a_session_continues
 step an_upgrade_stops_no_broker_while_another_is_down
+step a_rollout_without_helm_keeps_the_quorum_while_a_broker_is_down
 step the_disruption_budget_protects_the_quorum
 step a_portal_joins_and_presents_the_service
 step prometheus_has_data_for_every_panel

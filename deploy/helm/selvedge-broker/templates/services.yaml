@@ -14,6 +14,21 @@ spec:
     {{- include "selvedge.selector" $broker | nindent 4 }}
   ports:
     - {name: health, port: 9443}
+---
+{{- /* Tells a deleted pod which others are ready. */}}
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "selvedge.name" . }}-ready
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "selvedge.labels" $broker | nindent 4 }}
+spec:
+  clusterIP: None
+  selector:
+    {{- include "selvedge.selector" $broker | nindent 4 }}
+  ports:
+    - {name: tls, port: 8443}
 {{- if has "web" .Values.roles }}
 ---
 apiVersion: v1

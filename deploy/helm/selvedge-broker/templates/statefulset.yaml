@@ -1,5 +1,7 @@
 {{- include "broker.check" . -}}
 {{- $broker := list . "broker" -}}
+{{- /* The value is missing after `--reuse-values` from a chart that lacked it. */ -}}
+{{- $wait := hasKey .Values "quorumWaitSeconds" | ternary .Values.quorumWaitSeconds 3600 | int -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -15,7 +17,7 @@ metadata:
 spec:
   replicas: {{ .Values.replicas }}
   serviceName: {{ include "selvedge.name" . }}-pods
-  {{- /* A broker is ready only with a quorum, so after an outage none may wait for another. See upgrade-check.yaml for the price. */}}
+  {{- /* A broker is ready only with a quorum, so after an outage none may wait for another. upgrade-check.yaml and `preStop` guard updates. */}}
   podManagementPolicy: Parallel
   {{- /* Connectors and clients attach to a restarted broker before the next one stops. */}}
   minReadySeconds: 10
@@ -28,7 +30,7 @@ spec:
     spec:
       {{- include "selvedge.pod" . | nindent 6 }}
       {{- include "selvedge.spread" $broker | nindent 6 }}
-      {{- include "selvedge.gracePeriod" . | nindent 6 }}
+      terminationGracePeriodSeconds: {{ add (include "selvedge.gracePeriod" . | fromYaml).terminationGracePeriodSeconds $wait }}
       initContainers:
         - name: form
           {{- include "selvedge.container" . | nindent 10 }}
@@ -67,8 +69,17 @@ spec:
           ports:
             - {name: tls, containerPort: 8443}
             - {name: health, containerPort: 9443}
-          {{- include "selvedge.probes" . | nindent 10 }}
+          {{- /* A broker that hangs is restarted without the wait. */}}
+          {{- $grace := include "selvedge.gracePeriod" . | fromYaml }}
+          {{- merge (include "selvedge.probes" . | fromYaml) (dict "startupProbe" $grace "livenessProbe" $grace) | toYaml | nindent 10 }}
+          {{- if $wait }}
+          lifecycle:
+            preStop:
+              exec:
+                command: [/usr/bin/selvedge, kubernetes, wait-to-stop, --domain={{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}, --timeout-s={{ $wait }}]
+          {{- else }}
           {{- include "selvedge.preStop" . | nindent 10 }}
+          {{- end }}
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
           volumeMounts:

@@ -24,7 +24,9 @@ spec:
   ttlSecondsAfterFinished: 3600
   template:
     metadata:
-      {{- include "selvedge.podMetadata" (append $check "") | nindent 6 }}
+      {{- /* A service mesh's sidecar would keep the Job from finishing. */}}
+      {{- $unmeshed := dict "labels" (dict "sidecar.istio.io/inject" "false") "annotations" (dict "linkerd.io/inject" "disabled") }}
+      {{- merge $unmeshed (include "selvedge.podMetadata" (append $check "") | fromYaml) | toYaml | nindent 6 }}
     spec:
       serviceAccountName: {{ quote $name }}
       restartPolicy: Never
