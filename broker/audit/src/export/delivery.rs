@@ -324,6 +324,7 @@ impl<'a> Delivery<'a> {
         self.has_accepted = true;
         self.rejected_in_a_row = 0;
         self.probes.clear();
+        self.exporter.deliveries.update(self.receiver.id(), |delivered| delivered.rejecting = None);
         ::metrics::counter!(metrics::SENT).increment(count as u64);
     }
 
@@ -414,7 +415,13 @@ impl<'a> Delivery<'a> {
         tracing::warn!(code = "SE0203", receiver = self.receiver.name, record, count, reason, file = %file.display(),
             "a log receiver permanently rejected an audit record");
         ::metrics::counter!(metrics::REJECTED).increment(count);
-        self.exporter.deliveries.update(self.receiver.id(), |delivered| delivered.rejected += count);
+        let rejects_all = !self.has_accepted || self.rejected_in_a_row >= REJECTED_IN_A_ROW_MAX;
+        let rejecting =
+            rejects_all.then(|| (Error::Rejected(reason.to_owned()).text(), self.exporter.cluster.now_ms()));
+        self.exporter.deliveries.update(self.receiver.id(), |delivered| {
+            delivered.rejected += count;
+            delivered.rejecting = rejecting;
+        });
         Ok(())
     }
 

@@ -29,7 +29,7 @@ const RESERVED: [&str; 15] = [
     "x-splunk-request-channel",
 ];
 /// Endings of the names of headers that carry a credential.
-const CREDENTIALS: [&str; 6] = ["authorization", "api-key", "apikey", "password", "secret", "token"];
+const CREDENTIALS: [&str; 7] = ["authorization", "api-key", "apikey", "license-key", "password", "secret", "token"];
 
 pub(super) type Headers = Vec<(HeaderName, HeaderValue)>;
 
@@ -69,6 +69,8 @@ pub(super) fn check(receiver: &Receiver, has_token: bool, has_password: bool) ->
             return Err(format!("`headers`: each can have at most {HEADER_BYTES_MAX} bytes"));
         } else if RESERVED.contains(&lower.as_str()) {
             "is reserved: remove it"
+        } else if has_mistyped_placeholder(value) {
+            "has a mistyped placeholder: write exactly `{token}` or `{password}`"
         } else if !is_secret && CREDENTIALS.iter().any(|ending| lower.ends_with(ending)) {
             "would be stored unencrypted: write `{token}` in its value, and enter the secret as `token`"
         } else if is_secret && !receiver.uses_tls() && !is_loopback(&receiver.address) {
@@ -81,6 +83,13 @@ pub(super) fn check(receiver: &Receiver, has_token: bool, has_password: bool) ->
         return Err(format!("`headers`: `{name}` {why}"));
     }
     build(receiver, has_token.then_some(""), has_password.then_some("")).map(drop).map_err(|error| error.text())
+}
+
+fn has_mistyped_placeholder(value: &str) -> bool {
+    [Receiver::TOKEN, Receiver::PASSWORD].into_iter().any(|placeholder| {
+        ['$', '{'].into_iter().any(|before| value.contains(&format!("{before}{placeholder}")))
+            || value.replace(placeholder, "").to_ascii_lowercase().contains(placeholder)
+    })
 }
 
 #[cfg(test)]
@@ -108,6 +117,8 @@ mod tests {
             ("X-Tenant", "hunter2", "twice"),
             ("a b", "hunter2", "header name"),
             ("a", "hunter2\r\nb: c", "control characters"),
+            ("a", "${token}", "mistyped"),
+            ("a", "{TOKEN}", "mistyped"),
             ("a", "{password}", "enter that secret"),
         ] {
             let error = check(&receiver(name, value), true, false).unwrap_err();

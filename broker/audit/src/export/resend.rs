@@ -21,6 +21,7 @@ impl Exporter {
 
     /// Stops reporting the rejected records. Blocks.
     pub fn dismiss(&self, receiver: &Receiver) -> io::Result<()> {
+        self.deliveries.update(receiver.id(), |delivered| delivered.rejecting = None);
         self.rejected.dismiss(receiver)
     }
 

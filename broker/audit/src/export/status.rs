@@ -14,6 +14,8 @@ pub struct Delivered {
     pub error: Option<(String, u64)>,
     /// Records that the receiver rejected for good, since this broker started.
     pub rejected: u64,
+    /// The last rejection and its time, while the receiver accepts test records but no real ones.
+    pub rejecting: Option<(String, u64)>,
 }
 
 /// The states of all deliveries.

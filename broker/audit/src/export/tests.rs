@@ -164,6 +164,16 @@ async fn a_test_fails_if_only_its_own_records_arrive() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_test_fails_while_every_real_record_is_set_aside() {
+    let it = Fixture::start(u64::MAX, 400, "1970-01-01T00:00:03Z").await;
+    // The journal's clock stands still, so only test records are newer than this.
+    let journal_ms = it.exporter.log.now_ms();
+    it.server.oldest_ms.store(journal_ms + 1, SeqCst);
+    until("a rejection", || it.exporter.delivered(it.receiver.id()).rejecting.is_some()).await;
+    assert!(it.exporter.test(&it.receiver).await.unwrap_err().contains("real ones fail: rejected"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn records_before_the_start_are_skipped() {
     let it = Fixture::start(0, 400, "1970-01-01T00:00:02Z").await;
     until("the delivery", || it.waiting() == 0).await;

@@ -57,17 +57,18 @@ impl Exporter {
 
     /// If delivery was failing, waits for its next attempt: the cause may have been fixed just before the test.
     async fn check_delivery(&self, receiver: &Receiver, deadline: Instant) -> Result<(), String> {
+        let failed = |error: String| Err(format!("the test records arrived, but real ones fail: {error}"));
         let accepted_ms = self.cluster.now_ms();
         while let Some((error, at_ms)) = self.delivered(receiver.id()).error
             && self.waiting(&self.cluster.state(), receiver.id()) > 0
             && Instant::now() < deadline
         {
             if at_ms > accepted_ms {
-                return Err(format!("the test records arrived, but real ones fail: {error}"));
+                return failed(error);
             }
             sleep(ASK_INTERVAL).await;
         }
-        Ok(())
+        self.delivered(receiver.id()).rejecting.map_or(Ok(()), |(error, _)| failed(error))
     }
 
     fn samples(&self, receiver: &Receiver) -> Result<Vec<Message>, Error> {

@@ -33,6 +33,7 @@ fn views(context: &Context) -> Vec<ReceiverView> {
     let broker = broker_name(context);
     let view = |row: Receiver| {
         let (id, spec, delivered) = (row.id(), row.spec(), exporter.delivered(row.id()));
+        let error = delivered.error.or(delivered.rejecting);
         ReceiverView {
             protocol: spec.protocol().into(),
             format: Open::Known(match spec.format() {
@@ -46,8 +47,8 @@ fn views(context: &Context) -> Vec<ReceiverView> {
             waiting: exporter.waiting(&state, id),
             waiting_since_ms: exporter.waiting_since_ms(&state, id),
             connected_ms: delivered.connected_ms,
-            error_ms: delivered.error.as_ref().map(|(_, at_ms)| *at_ms),
-            error: delivered.error.map(|(error, _)| error),
+            error_ms: error.as_ref().map(|(_, at_ms)| *at_ms),
+            error: error.map(|(error, _)| error),
             rejected: delivered.rejected,
             set_aside: exporter.set_aside(&row).ok(),
         }
@@ -91,11 +92,13 @@ fn warnings(context: &Context, receiver: &Receiver) -> Vec<String> {
     {
         warnings.push(format!("the last attempt to send real records failed: {error}"));
     }
-    let spec = receiver.spec();
-    if spec.start_ms() > Some(now_ms) {
-        warnings.push(format!("all records are skipped until the start time, {}", spec.start));
-    }
     warnings
+}
+
+/// Warns of a start time in the future, which may be a typo.
+pub(super) fn future_start(receiver: &spec::Receiver, now_ms: u64) -> Option<String> {
+    let spec::Receiver { name, start, .. } = receiver;
+    (receiver.start_ms()? > now_ms).then(|| format!("log receiver `{name}` skips all records until {start}"))
 }
 
 /// Sends the records that a receiver rejected again, from this broker. Continues in the background after 20 seconds.
