@@ -23,9 +23,9 @@ run(async ({ page, args, open, go, field, check, outside }) => {
   await outside('fix the receiver once it has rejected a record');
   assert.equal(await open('/receivers'), 'Log delivery to siem has errors');
   await check('receivers-rejected');
-  await Promise.all([page.waitForNavigation(), page.locator('#test-receiver-siem button').click()]);
+  await go('button', 'Test');
   await page.getByText('rejected 1 records').waitFor();
   await open('/receivers');
-  await Promise.all([page.waitForNavigation(), page.locator('#resend-rejected-siem button').click()]);
+  await go('button', 'Resend');
   assert.equal(await open('/receivers'), 'The audit log streams to 1 receiver');
 });
