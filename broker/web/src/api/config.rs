@@ -232,6 +232,10 @@ async fn remarks(
     changed: &[ObjectChange],
 ) -> Result<Remarks, Problem> {
     let overridden = super::managed::warnings(&before, applied.managed_by.as_deref(), changed);
+    let future_starts = Vec::from_iter(applied.puts.iter().filter_map(|put| match &put.object {
+        Some(Object::Receiver(receiver)) => super::receivers::future_start(receiver, context.cluster.now_ms()),
+        _ => None,
+    }));
     let lifted = super::group_names::lifted_denies(&before, changed);
     let has_countries = context.edge.as_ref().is_none_or(|edge| edge.has_countries());
     let decider = context.decider.clone();
@@ -257,6 +261,7 @@ async fn remarks(
             warnings: [
                 overridden,
                 lifted,
+                future_starts,
                 super::delegation_health::warnings(&before, &after, &objects),
                 surprises(&before, &decider.indexes(&before), &after, &objects, has_countries),
             ]

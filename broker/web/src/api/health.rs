@@ -467,7 +467,10 @@ pub(super) fn receivers(state: &Applied, exporter: &Exporter, broker: &str, now_
     for receiver in state.rows::<Receiver>() {
         let (name, delivered) = (&receiver.name, exporter.delivered(receiver.id()));
         let since_ms = exporter.waiting_since_ms(state, receiver.id());
-        if let Some(since_ms) = since_ms.filter(|since_ms| since_ms + RECEIVER_DELAY_MS_MAX < now_ms) {
+        if let Some(message) = super::receivers::future_start(&receiver.spec(), now_ms) {
+            let next = "correct its `start`, unless that is intended";
+            findings.push(Finding::new("receiver_behind", format!("{name} from {broker}"), message, next));
+        } else if let Some(since_ms) = since_ms.filter(|since_ms| since_ms + RECEIVER_DELAY_MS_MAX < now_ms) {
             let count = exporter.waiting(state, receiver.id());
             let why = delivered.error.map(|(error, _)| format!(" ({error})")).unwrap_or_default();
             let message = format!("log receiver `{name}` has not accepted {count} records of broker `{broker}`{why}");
