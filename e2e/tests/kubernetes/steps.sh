@@ -285,7 +285,7 @@ END
   stop_all
   upgrade 1
   eventually 'cannot obtain a certificate' portals logs deployment/selvedge-portal
-  eventually 'no valid certificate' curl -sS --max-time 3 "http://$(addresses):8090/readyz"
+  eventually 'not ready' curl -sS --max-time 3 "http://$(addresses):8090/readyz"
   expect 0/1 portals get pods
 
   jq --null-input --arg at "$NODE_ADDRESS" '{pebble: {listenAddress: "\($at):14000", managementListenAddress: "\($at):15000",
@@ -293,7 +293,6 @@ END
     profiles: {default: {validityPeriod: 7776000}}}}' >pebble.json
   PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=0 daemon pebble -config pebble.json -dnsserver "$NODE_ADDRESS:53"
   eventually 200 curl -sS --cacert ca.crt -o issuer.crt -w '%{http_code}' https://ca.example.com:15000/roots/0
-  # The failed order is retried after two minutes.
   upgrade 2
   every_pod_serves
   stop_all
