@@ -46,7 +46,7 @@ need() {
 fetch() { curl --fail --silent --show-error --connect-timeout 10 --max-time 600 "$@"; }
 
 install_program() {
-  if [[ -x /usr/local/bin/selvedge ]]; then return; fi
+  if sha256sum --check <<<"$BINARY_SHA256  /usr/local/bin/selvedge" &>/dev/null; then return; fi
   local download=/usr/local/bin/.selvedge
   fetch --location --proto '=https' --output $download "$BINARY_URL"
   echo "$BINARY_SHA256  $download" | sha256sum --check
@@ -136,6 +136,7 @@ create_cluster() {
   grep -qxF "127.0.0.1 $CLUSTER" /etc/hosts || echo "127.0.0.1 $CLUSTER" >>/etc/hosts
   # The output has the owner's link.
   selvedge setup "$CLUSTER" --name "$NAME" --host "$HOST" --region "$REGION" --owner "$OWNER" --acme "$ACME" >/dev/null
+  sed -i "/^127.0.0.1 $CLUSTER\$/d" /etc/hosts
   for secret in $PEER_SECRETS; do
     count=$(count_versions "$secret")
     if ((count > 0)); then continue; fi
