@@ -7,12 +7,12 @@ use utoipa::ToSchema;
 
 use crate::machines::PortalList;
 
-const NO_PORTAL: &str = "this broker's server has no usable portal. Run `sudo selvedge setup NAME` there again, which \
-    adds one, and finalise any upgrade; or add a portal group, then a portal with `selvedge portal create`";
-
-const NO_CERTIFICATE: &str = "the portal has no certificate yet: it cannot use the broker's key file or external ACME \
-    account. In its `portal.toml`, add `[[certificates]]` with `certificate` and `key` files that its user can read, or \
-    `[acme]`. Then run `sudo systemctl restart selvedge-portal`, or restart its container";
+const NO_PORTAL: &str = "this broker's server has no usable portal. Run `sudo selvedge setup NAME` there again, or \
+    start the portal's container, and finalise any upgrade. For another server, add a portal group, then run \
+    `selvedge portal create`";
+const NO_CERTIFICATE: &str = "the portal has no certificate yet. In /etc/selvedge/portal.toml, or in its container's \
+    `SELVEDGE_SETTINGS`, add `[acme]`, or `[[certificates]]` with `certificate` and `key` files that it can read. Then \
+    restart the portal";
 
 /// A portal that shares a broker's server and port.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]

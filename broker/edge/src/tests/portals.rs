@@ -51,9 +51,11 @@ async fn a_portal_acts_only_with_a_grant_from_the_browser_and_only_at_the_applic
         on: Some(LogInOn::Portal(browser)),
         ..LogIn::default()
     };
-    let code_sha256 = sha256(&[b"wiki.example@code"]).to_vec();
-    let on = Some(LogInOn::Portal(Browser { group, key: key.public().to_vec(), code_sha256 }));
-    let at_wiki = ground.apply(Actor::BROKER, Body::LogIn(LogIn { name: "wiki".into(), on, ..login.clone() })).0[0];
+    let [at_wiki, at_start] = ["wiki.example@code", "own.example@code"].map(|code| {
+        let code_sha256 = sha256(&[code.as_bytes()]).to_vec();
+        let on = Some(LogInOn::Portal(Browser { group, key: key.public().to_vec(), code_sha256 }));
+        (ground.apply(Actor::BROKER, Body::LogIn(LogIn { name: code.into(), on, ..login.clone() })).0[0], code)
+    });
     let login = ground.apply(Actor::BROKER, Body::LogIn(login)).0[0].to_string();
     let grant = |key: &Key, code: &str, hostname: &str| {
         key.sign(&BrowserGrant {
@@ -73,11 +75,15 @@ async fn a_portal_acts_only_with_a_grant_from_the_browser_and_only_at_the_applic
         assert_eq!(refusal(&mut own, "hr.internal", grant(&key, "code", hostname)).await, SessionCode::Refused);
     }
     assert_eq!(refusal(&mut own, "crm.internal", grant(&key, "code", "own.example")).await, SessionCode::Refused);
-    // A login that was made at one application is valid at no other.
-    for (hostname, expected) in [("wiki.example", SessionCode::Refused), ("crm.example", SessionCode::Reauthenticate)] {
+    // A login that was made at one application is valid at no other, nor once that name is the start page's.
+    for ((login, code), hostname, expected) in [
+        (at_wiki, "wiki.example", SessionCode::Refused),
+        (at_wiki, "crm.example", SessionCode::Reauthenticate),
+        (at_start, "own.example", SessionCode::Reauthenticate),
+    ] {
         let says = BrowserGrant {
-            login: at_wiki.to_string(),
-            code: "wiki.example@code".into(),
+            login: login.to_string(),
+            code: code.into(),
             hostname: hostname.into(),
             ..Default::default()
         };
