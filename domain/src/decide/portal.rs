@@ -130,11 +130,12 @@ pub(super) fn share_challenge(draft: &mut Draft, share: &ShareChallenge) -> Resu
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Actor, Apply, ApplyPut, Body, LogIn, LogInOn, LogOut, UserFields};
+    use crate::command::{Actor, Apply, ApplyPut, Body, LogIn, LogInOn, LogOut, Revoke, Subject, UserFields};
+    use crate::decide::epoch::BeginEpoch;
     use crate::limits::BROWSER_LOGINS_MAX;
     use crate::rows::{Browser, Directory, EnrolKind, Login};
     use crate::spec::{Key, Kind};
-    use crate::testing::{Replica, apply, key};
+    use crate::testing::{CLUSTER_ID, NODE, Replica, apply, broker_fields, enrol, key};
 
     const BASE: &str = "kind: Region\nname: eu\nlatitude: 1\nlongitude: 1\n---\nkind: ConnectorGroup\nname: eu\nregion: eu\n---\n\
         kind: PortalGroup\nname: partners\nhostname: apps.example.com\n---\n\
@@ -200,6 +201,32 @@ mod tests {
             assert_eq!(replica.refused(Actor::BROKER, key(kind, target, uses)), RejectedCode::Forbidden);
         }
         replica.done(Actor::BROKER, key(EnrolKind::Portal, "built-in", 1));
+    }
+
+    #[test]
+    fn a_restore_replaces_a_built_in_portal_unless_it_was_deleted() {
+        for is_deleted in [false, true] {
+            let mut replica = Replica::new();
+            replica.done(replica.owner(), file("{kind: PortalGroup, name: built-in}"));
+            replica.done(Actor::BROKER, key(EnrolKind::Portal, "built-in", 1));
+            replica.done(replica.enrolment(), enrol(EnrolKind::Portal, 1));
+            if is_deleted {
+                let portal = Subject::Portal(replica.state.rows::<Portal>().next().unwrap().id());
+                replica.done(replica.owner(), Body::Revoke(Revoke { subject: Some(portal) }));
+                replica.done(replica.owner(), Body::delete(portal));
+            }
+            let begin = BeginEpoch {
+                cluster_id: CLUSTER_ID,
+                epoch: 2,
+                broker: broker_fields(NODE + 1),
+                owner_sha256: [10; 32],
+                holds: false,
+                beyond: Default::default(),
+                sealing_key: Vec::new(),
+            };
+            replica.state.begin_epoch(replica.now_ms, &begin, &mut replica.changes).unwrap();
+            assert_eq!(replica.state.admits_built_in_portal(), !is_deleted);
+        }
     }
 
     #[test]

@@ -162,8 +162,10 @@ impl State {
     /// So does a start page, which a namesake from before version 4 always has.
     pub fn admits_built_in_portal(&self) -> bool {
         let is_closed = |group: PortalGroup| {
-            !group.spec.hostname.is_empty()
-                || self.sharing::<Portal>(&Shared::Owner(group.id())).iter().any(|portal| portal.revoked)
+            let portals = self.sharing::<Portal>(&Shared::Owner(group.id()));
+            // After a restore, a portal enrols only to replace one: an empty group's portal may have been deleted.
+            let was_restored_empty = portals.is_empty() && group.id().epoch != self.position().epoch;
+            !group.spec.hostname.is_empty() || was_restored_empty || portals.iter().any(|portal| portal.revoked)
         };
         self.has_version_4() && !self.find::<PortalGroup>(IndexKey::name(PortalGroup::BUILT_IN)).is_some_and(is_closed)
     }
