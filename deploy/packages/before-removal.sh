@@ -5,7 +5,7 @@ set -eu
 case "${1:-}" in remove | 0) ;; *) exit 0 ;; esac
 if [ -d /run/systemd/system ]; then systemctl stop 'selvedge-client@*.service' || true; fi
 rm -f /etc/systemd/system/multi-user.target.wants/selvedge-client@*.service
-for role in client agent portal gateway connector broker; do
-  if [ -d /run/systemd/system ]; then systemctl stop "selvedge-$role.service" || true; fi
-  if command -v systemctl >/dev/null; then systemctl --quiet disable "selvedge-$role.service" || true; fi
+for unit in update.path client.service agent.service portal.service gateway.service connector.service broker.service; do
+  if [ -d /run/systemd/system ]; then systemctl stop "selvedge-$unit" || true; fi
+  if command -v systemctl >/dev/null; then systemctl --quiet disable "selvedge-$unit" || true; fi
 done

@@ -101,6 +101,7 @@ impl Service {
         }
         run(&["systemctl", "daemon-reload"])?;
         run(&["systemctl", "enable", &name])?;
+        super::update::enable()?;
         if !self.is_active() {
             if let Some(user) = self.account()? {
                 // systemd does this only if the directory itself has another owner.

@@ -1,0 +1,161 @@
+//! How Selvedge is installed on this machine, and whether it may update itself.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use serde::Deserialize;
+
+use crate::status::Results;
+use crate::{Error, Keys, Offer, Progress, Unsupported, Version};
+
+/// The first copy can be written on a full disk; the second survives a reboot.
+pub(crate) const RESULTS: [&str; 2] = ["run/selvedge-update/result", "var/lib/selvedge-update/result"];
+/// The folder of a state directory that a service shares with the installer.
+pub(crate) const INBOX: &str = "update";
+
+/// A service that can request an update.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// `selvedge-broker.service`
+    Broker,
+    /// `selvedge-connector.service`
+    Connector,
+    /// `selvedge-gateway.service`
+    Gateway,
+    /// `selvedge-portal.service`
+    Portal,
+    /// `selvedge-agent.service`
+    Agent,
+    /// `selvedge-client.service`, which runs the default profile
+    Client,
+}
+
+impl Role {
+    pub(crate) fn unit(self) -> &'static str {
+        match self {
+            Self::Broker => "selvedge-broker.service",
+            Self::Connector => "selvedge-connector.service",
+            Self::Gateway => "selvedge-gateway.service",
+            Self::Portal => "selvedge-portal.service",
+            Self::Agent => "selvedge-agent.service",
+            Self::Client => "selvedge-client.service",
+        }
+    }
+}
+
+/// A machine's `update.toml`.
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Settings {
+    /// Whether the cluster may update this machine.
+    pub enabled: bool,
+    /// How long restarted services may take to become ready.
+    pub ready_timeout_s: u16,
+    /// How long they must then keep running.
+    pub stable_s: u16,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self { enabled: true, ready_timeout_s: 120, stable_s: 10 }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Format {
+    Deb,
+    Rpm,
+    Tar,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Installation {
+    /// `/`, except in tests.
+    pub(crate) root: PathBuf,
+    /// The directory above the program's `bin`.
+    pub(crate) prefix: PathBuf,
+}
+
+impl Installation {
+    pub(crate) fn of_this_process() -> Result<Self, Unsupported> {
+        let program = std::env::current_exe().map_err(|_| Unsupported::NoPackage)?;
+        let root = Path::new("/");
+        Ok(Self { root: root.to_owned(), prefix: program.ancestors().nth(2).unwrap_or(root).to_owned() })
+    }
+
+    /// Checks that `role` may update this machine now.
+    pub(crate) fn permit(&self, role: Role) -> Result<(), Unsupported> {
+        let has = |path: &str| self.root.join(path).symlink_metadata().is_ok();
+        let has_broker = has("etc/systemd/system/multi-user.target.wants/selvedge-broker.service")
+            || has("run/systemd/units/invocation:selvedge-broker.service");
+        if has_broker && role != Role::Broker {
+            return Err(Unsupported::WithBroker);
+        }
+        if !self.settings()?.enabled {
+            return Err(Unsupported::Disabled);
+        }
+        self.format()?;
+        self.keys().map_err(|_| Unsupported::NoKey)?;
+        let link = self.root.join("etc/systemd/system/selvedge-update.path").read_link();
+        let is_masked = link.is_ok_and(|target| target.ends_with("dev/null"));
+        if is_masked || !has("etc/systemd/system/paths.target.wants/selvedge-update.path") {
+            return Err(Unsupported::NoInstaller);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn settings(&self) -> Result<Settings, Unsupported> {
+        match std::fs::read_to_string(self.root.join("etc/selvedge/update.toml")) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Settings::default()),
+            text => text.ok().and_then(|text| toml::from_str(&text).ok()).ok_or(Unsupported::InvalidSettings),
+        }
+    }
+
+    pub(crate) fn keys(&self) -> Result<Keys, Error> {
+        let own = self.root.join("etc/selvedge/release.pub");
+        // An override that cannot be read must not bring the package's keys back.
+        let is_absent = own.symlink_metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound);
+        Keys::load(&if is_absent { self.prefix.join("share/selvedge/release.pub") } else { own })
+    }
+
+    pub(crate) fn format(&self) -> Result<Format, Unsupported> {
+        match self.prefix.strip_prefix(&self.root).ok().and_then(Path::to_str) {
+            Some("usr/local") => Ok(Format::Tar),
+            Some("usr") if self.root.join("var/lib/dpkg/info/selvedge.list").exists() => Ok(Format::Deb),
+            Some("usr") if self.prefix.join("bin/rpm").exists() => Ok(Format::Rpm),
+            _ => Err(Unsupported::NoPackage),
+        }
+    }
+
+    /// The file name of a version's package for this machine.
+    pub(crate) fn package_name(&self, version: &Version) -> Result<String, Unsupported> {
+        let architecture = match std::env::consts::ARCH {
+            "x86_64" => "amd64",
+            "aarch64" => "arm64",
+            _ => return Err(Unsupported::System),
+        };
+        let extension = match self.format()? {
+            Format::Deb => "deb",
+            Format::Rpm => "rpm",
+            Format::Tar => "tar.gz",
+        };
+        Ok(format!("selvedge_{version}_{architecture}.{extension}"))
+    }
+
+    /// The folder in the unit's `StateDirectory` that the path unit watches.
+    pub(crate) fn inbox(&self, role: Role) -> PathBuf {
+        let name = if role == Role::Broker { "selvedge" } else { role.unit().trim_end_matches(".service") };
+        self.root.join("var/lib").join(name).join(INBOX)
+    }
+
+    /// The installer's recent attempts, newest first.
+    pub(crate) fn results(&self) -> Vec<Progress> {
+        let read = |path: &str| serde_json::from_slice::<Results>(&std::fs::read(self.root.join(path)).ok()?).ok();
+        let Some(Results { latest, earlier }) = RESULTS.into_iter().find_map(read) else { return Vec::new() };
+        std::iter::once(latest).chain(earlier).collect()
+    }
+
+    pub(crate) fn result_of(&self, offer: &Offer) -> Option<Progress> {
+        self.results().into_iter().find(|result| result.is_of(offer))
+    }
+}

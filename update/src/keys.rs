@@ -1,0 +1,50 @@
+//! The keys that may sign a release.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use minisign_verify::{PublicKey, Signature};
+
+use crate::installation::Installation;
+use crate::{Error, Unsupported};
+
+/// One or more minisign public keys. A signature by any of them is accepted.
+#[derive(Clone, Debug)]
+pub struct Keys(Vec<PublicKey>);
+
+impl Keys {
+    /// The keys that this machine trusts: the administrator's if there are any, otherwise the package's.
+    pub fn installed() -> Result<Self, Error> {
+        Installation::of_this_process()?.keys()
+    }
+
+    /// Reads a `release.pub`.
+    pub fn load(path: &Path) -> Result<Self, Error> {
+        match std::fs::read_to_string(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Err(Unsupported::NoKey.into()),
+            text => Self::parse(&text.map_err(Error::io("read", path))?),
+        }
+    }
+
+    /// Parses concatenated minisign public key files.
+    pub fn parse(text: &str) -> Result<Self, Error> {
+        let lines = text.lines().map(str::trim).filter(|it| !it.is_empty() && !it.starts_with("untrusted comment:"));
+        match lines.map(PublicKey::from_base64).collect::<Result<Vec<_>, _>>() {
+            Ok(keys) if !keys.is_empty() => Ok(Self(keys)),
+            _ => Err(Error::InvalidKeys),
+        }
+    }
+
+    pub(crate) fn verify(&self, message: &[u8], signature: &[u8]) -> Result<(), Error> {
+        let signature = Signature::decode(&String::from_utf8_lossy(signature)).map_err(|_| Error::InvalidSignature)?;
+        let mut error = Error::UnknownKey;
+        for key in &self.0 {
+            match key.verify(message, &signature, false) {
+                Ok(()) => return Ok(()),
+                Err(minisign_verify::Error::UnexpectedKeyId) => {}
+                Err(_) => error = Error::InvalidSignature,
+            }
+        }
+        Err(error)
+    }
+}

@@ -1,0 +1,92 @@
+//! Decides whether restarted services work as well as they did before.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::inbox::Inbox;
+use super::{Installer, ROLES};
+use crate::status::Running;
+use crate::{Error, Role, Version};
+
+const POLL: Duration = Duration::from_millis(500);
+const READY: &str = "ready";
+
+/// A service that was running when the trial began.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Service {
+    pub(super) unit: String,
+    must_connect: bool,
+    /// Whether it passed its own readiness checks, such as a gateway's of the firewall.
+    was_ready: bool,
+}
+
+impl Installer<'_> {
+    /// Lists the services to restart. The requester must always connect, or nothing would show that the new version can.
+    pub(super) fn survey(&self, requester: Role) -> Result<Vec<Service>, Error> {
+        let mut units = self.system.active_units()?;
+        if !units.iter().any(|unit| unit == requester.unit()) {
+            return Err(Error::Stopped(requester.unit()));
+        }
+        units.sort_by_key(|unit| ROLES.iter().position(|role| role.unit() == unit).unwrap_or(ROLES.len()));
+        let mut services = Vec::new();
+        for unit in units {
+            let pid = self.system.main_pid(&unit)?;
+            let is_connected = self.running(&unit).is_some_and(|it| Some(it.pid) == pid && it.connected);
+            let was_ready = self.system.status_text(&unit)? == READY;
+            services.push(Service { must_connect: is_connected || unit == requester.unit(), was_ready, unit });
+        }
+        Ok(services)
+    }
+
+    /// Waits until the services are ready, on `version` if given, and are still ready after the stable period.
+    pub(super) fn wait_until_ready(&self, services: &[Service], version: Option<&Version>) -> Result<(), Error> {
+        let settings = self.installation.settings()?;
+        let stable = Duration::from_secs(settings.stable_s.into());
+        let deadline = self.system.now() + Duration::from_secs(settings.ready_timeout_s.into());
+        let pids = services.iter().map(|it| self.system.main_pid(&it.unit)).collect::<Result<Vec<_>, _>>()?;
+        let mut first_ready = None;
+        loop {
+            let mut unready = None;
+            for (service, &pid) in services.iter().zip(&pids) {
+                if pid.is_none() || self.system.main_pid(&service.unit)? != pid {
+                    return Err(Error::Exited(service.unit.clone()));
+                }
+                if let Some(status) = self.unready_status(service, pid, version)? {
+                    unready = unready.or(Some(Error::NotReady { unit: service.unit.clone(), status }));
+                }
+            }
+            let now = self.system.now();
+            let is_stable = unready.is_none() && now >= *first_ready.get_or_insert(now) + stable;
+            match unready {
+                Some(error) if now >= deadline => return Err(error),
+                None if is_stable => return Ok(()),
+                _ => self.system.sleep(POLL),
+            }
+        }
+    }
+
+    fn unready_status(
+        &self,
+        service: &Service,
+        pid: Option<u32>,
+        version: Option<&Version>,
+    ) -> Result<Option<String>, Error> {
+        let is_connected =
+            |it: Running| Some(it.pid) == pid && it.connected && version.is_none_or(|version| it.version == *version);
+        if service.must_connect && !self.running(&service.unit).is_some_and(is_connected) {
+            return Ok(Some("not connected to the cluster".to_owned()));
+        }
+        if !service.was_ready {
+            return Ok(None);
+        }
+        let status = self.system.status_text(&service.unit)?;
+        Ok((status != READY).then_some(status))
+    }
+
+    /// What a service last wrote about itself.
+    pub(super) fn running(&self, unit: &str) -> Option<Running> {
+        let role = ROLES.into_iter().find(|role| role.unit() == unit)?;
+        Inbox::running(&self.installation.inbox(role))
+    }
+}
