@@ -148,6 +148,7 @@ impl Affected {
             | Event::ReceiverPut(_)
             | Event::ChannelPut(_)
             | Event::DelegationPut(_)
+            | Event::UpdatePlanPut(_)
             | Event::TokenPut(_)
             | Event::DirectoryPut(_)
             | Event::AccountPut(_)

@@ -31,7 +31,7 @@ pub struct Envelope {
     /// What happened.
     #[prost(
         oneof = "Event",
-        tags = "80, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 64, 70, 81"
+        tags = "80, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 64, 70, 81, 82"
     )]
     pub event: Option<Event>,
 }
@@ -202,6 +202,9 @@ pub enum Event {
     /// The certificate authority (CA).
     #[prost(message, tag = "81")]
     CaPut(rows::Ca),
+    /// An update plan.
+    #[prost(message, tag = "82")]
+    UpdatePlanPut(rows::UpdatePlan),
 }
 
 /// An object was deleted.
@@ -329,6 +332,7 @@ impl Event {
             Self::ChannelPut(_) => "channel.put",
             Self::DelegationPut(_) => "delegation.put",
             Self::CaPut(_) => "ca.put",
+            Self::UpdatePlanPut(_) => "update_plan.put",
         }
     }
 }

@@ -39,6 +39,7 @@ pub mod state;
 #[doc(hidden)]
 pub mod testing;
 pub mod theft;
+pub mod update;
 pub mod usage;
 pub mod words;
 

@@ -198,6 +198,20 @@ pub fn row(event: &Event) -> Value {
             "passkey": !r.passkeys.is_empty(), "attempts": r.attempts, "locked_until_ms": r.locked_until_ms,
             "password": r.has_password, "passkeys": r.passkeys.iter().map(rows::Passkey::label).collect::<Vec<_>>(),
         }),
+        Event::UpdatePlanPut(r) => {
+            let list = |machines: &[rows::UpdateMachine]| Vec::from_iter(machines.iter().map(ToString::to_string));
+            let updating = Vec::from_iter(r.attempts.iter().map(|it| it.machine));
+            let withdrawn = Vec::from_iter(r.attempts.iter().filter(|it| it.withdrawn_ms != 0).map(|it| it.machine));
+            let postponed = Vec::from_iter(r.retries.iter().map(|it| it.machine));
+            json!({
+                "name": r.name, "target": r.target, "window": r.window, "source": r.source, "paused": r.paused,
+                "canaries": list(&r.canaries.named), "canary_count": r.canaries.count, "soak_ms": r.soak_ms,
+                "soak": r.soak.as_ref().map(|it| it.phase().name()), "skipped": list(&r.skipped),
+                "updating": list(&updating), "withdrawn": list(&withdrawn), "postponed": list(&postponed),
+                "needs_backup": r.needs_backup, "backup_requested": r.backup_requested_ms != 0,
+                "failure": r.failure.as_ref().map(ToString::to_string),
+            })
+        }
         Event::CaPut(r) => {
             let signed_by = |it: &rows::CaAuthority| it.imported.as_ref().map(|imported| imported.signed_by.clone());
             let next = r.next.as_ref();

@@ -197,6 +197,7 @@ listed! {
     Broker BrokerPut "broker",
     Cluster ClusterPut "cluster",
     Ca CaPut "certificate authority",
+    UpdatePlan UpdatePlanPut "update plan",
 }
 
 struct States<'a> {

@@ -273,6 +273,12 @@ pub enum Body {
     /// Rotates, renews or imports the certificate authority (CA).
     #[prost(message, tag = "150")]
     ChangeCa(ChangeCa),
+    /// Starts, configures, pauses, resumes or turns off the updates of groups of machines.
+    #[prost(message, tag = "160")]
+    ChangeUpdates(ChangeUpdates),
+    /// Takes the next step in a group's rollout.
+    #[prost(message, tag = "161")]
+    AdvanceUpdate(AdvanceUpdate),
     /// Renames an administrator token.
     #[cfg(feature = "next")]
     #[prost(message, tag = "1000")]
@@ -334,6 +340,7 @@ impl Body {
             Self::RecordMail(_) => 4,
             Self::OrderCertificate(order) if order.needs_version_4() => 4,
             Self::RecoverFromTheft(_) | Self::ChangeCa(_) => 4,
+            Self::ChangeUpdates(_) | Self::AdvanceUpdate(_) => 4,
             Self::CertificateIssued(it) if it.authority != 0 || it.knows.is_some() || !it.replaces.is_empty() => 4,
             Self::Join(join) if join.authority != 0 || join.knows.is_some() => 4,
             Self::ChangeUser(ChangeUser { change: Some(UserChange::Rename(_)), .. }) => 4,
@@ -406,6 +413,8 @@ impl Body {
             // Any broker that has a key may share it.
             | Self::ShareSecretKey(_)
             | Self::ResealSecrets(_)
+            // The leader, and an issuer for its backup.
+            | Self::AdvanceUpdate(_)
             // The edge for devices, and `web` for device management systems.
             | Self::ReportFacts(_)
             // The edge for clients, and `web` for browsers.

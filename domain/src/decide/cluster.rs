@@ -91,6 +91,7 @@ pub(super) fn raise_min_version(draft: &mut Draft, version: u32) -> Result<(), R
         return Err(invalid(format!("the version must be between {} and {VERSION}", cluster.version)));
     }
     if version != cluster.version {
+        super::update::check_no_broker_updating(draft.state)?;
         upgrade::raise(draft, cluster, version);
         if draft.state.has_version_4() && !is_rescue {
             leaver::check_has_owner(draft.state)?;

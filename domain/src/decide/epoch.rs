@@ -97,6 +97,7 @@ pub(crate) fn begin_epoch(draft: &mut Draft, begin: &BeginEpoch) -> Result<(), R
         }
     }
     apply_beyond(draft, &begin.beyond);
+    super::update::pause_after_restore(draft);
     cluster::put_broker(draft, &begin.broker)?;
     secret::inherit(draft, begin.broker.node, &begin.sealing_key, earlier);
 

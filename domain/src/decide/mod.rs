@@ -90,6 +90,7 @@ mod site;
 #[cfg(test)]
 pub(crate) mod tests;
 mod theft;
+mod update;
 mod upgrade;
 mod user;
 mod user_list;
@@ -381,6 +382,7 @@ impl<'a> Draft<'a> {
             }
             Event::EphemeralPut(row) => self.put(row),
             Event::CaPut(row) => self.put(row),
+            Event::UpdatePlanPut(row) => self.put(row),
             Event::JournalCompacted(_) | Event::EpochBegan(_) | Event::TimeSet(_) => {}
             Event::Deleted(gone) => self.evolve_deleted(gone),
         }
@@ -415,6 +417,9 @@ impl<'a> Draft<'a> {
         }
         if table == Table::Channel {
             alert::forget_channel(self, id);
+        }
+        if matches!(table, Table::ConnectorGroup | Table::PortalGroup | Table::Site) {
+            update::forget_home(self, id);
         }
         if table == Table::Receiver {
             self.delete_cursors(|cursor| cursor.receiver == Some(id));
@@ -665,6 +670,8 @@ fn dispatch(draft: &mut Draft, body: &Body) -> Result<(), Rejected> {
         Body::UseAccount(used) => account::record_use(draft, used),
         Body::RecordMail(mail) => invitation_mail::record(draft, mail),
         Body::ChangeCa(change) => ca::change(draft, change),
+        Body::ChangeUpdates(change) => update::change(draft, change),
+        Body::AdvanceUpdate(step) => update::advance(draft, step),
         Body::OrderCertificate(order) => web_certificate::order(draft, order),
         Body::ReportFacts(report) => posture::report(draft, report),
         Body::RequestAccess(ask) => approval::request(draft, ask),

@@ -10,7 +10,7 @@ use crate::command::{Rejected, RewindTime};
 use crate::event::{Event, TimeSet};
 use crate::rows::{
     AccessRequest, Account, Availability, Broker, Ca, Certificate, DeviceFacts, Enforcement, EnrolKey, Ephemeral,
-    Login, LoginCode, Portal, PortalToken, Readmission, Row, SecretKey, Sighting, Token, WebCertificate,
+    Login, LoginCode, Portal, PortalToken, Readmission, Row, SecretKey, Sighting, Token, UpdatePlan, WebCertificate,
 };
 
 /// The time step of authenticator codes (RFC 6238).
@@ -81,6 +81,17 @@ pub(super) fn rewind(draft: &mut Draft, rewind: &RewindTime) -> Result<(), Rejec
         clamp(&mut row.issued_ms);
         shift(&mut row.reserved_until_ms);
         shift(&mut row.deferred_until_ms);
+    });
+    update(draft, |row: &mut UpdatePlan| {
+        clamp(&mut row.backup_requested_ms);
+        row.failure.iter_mut().for_each(|failure| clamp(&mut failure.at_ms));
+        row.soak.iter_mut().for_each(|soak| clamp(&mut soak.since_ms));
+        row.retries.iter_mut().for_each(|retry| shift(&mut retry.at_ms));
+        for attempt in &mut row.attempts {
+            clamp(&mut attempt.started_ms);
+            clamp(&mut attempt.extended_ms);
+            clamp(&mut attempt.withdrawn_ms);
+        }
     });
     draft.set_time(to_ms);
     draft.emit(Event::TimeSet(TimeSet { from_ms, to_ms }));

@@ -58,6 +58,7 @@ use crate::state::State;
 pub use audience::{Audience, Edits};
 pub use claims::group_names;
 pub(crate) use claims::{GROUPS, withdrawn};
+pub(crate) use clock::DAYS;
 pub use compile::{Error, compile, expand};
 pub use context::{Approval, Attested, CLIENT_TYPES, Claimed, Context, ELSEWHERE, PLATFORMS};
 pub use entitlement::{Entitlement, Entitlements};

@@ -31,6 +31,7 @@ mod session;
 mod sighting;
 mod site;
 mod transition;
+mod update;
 mod web_certificate;
 
 pub use account::{Account, Invitation, MailStatus, Passkey};
@@ -69,6 +70,9 @@ pub use sighting::Sighting;
 pub use site::{Gateway, Placement, Site};
 pub(crate) use transition::DISABLED;
 pub use transition::Transition;
+pub use update::{
+    Canaries, Soak, SoakPhase, UpdateAttempt, UpdateFailure, UpdateGroup, UpdateMachine, UpdatePlan, UpdateRetry,
+};
 pub use web_certificate::WebCertificate;
 
 use crate::state::{IndexKey, Table};

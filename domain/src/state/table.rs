@@ -170,6 +170,8 @@ tables! {
     Sighting = 58: rows::Sighting,
     /// The certificate authority (CA).
     Ca = 59: rows::Ca,
+    /// Update plans.
+    UpdatePlan = 60: rows::UpdatePlan,
 }
 
 /// A secondary index key of a row.

@@ -35,7 +35,7 @@ commands! {
     others:
         Misnamed InitCluster RecoverOwner RewindTime RegisterClient PutBroker RemoveBroker DrainBroker PutSettings Release
         Availability MoveCursors CompactJournal KeepJournal PutSealingKey AddSecretKey ShareSecretKey ResealSecrets
-        RequestReadmission Readmit Retire RecoverFromTheft
+        RequestReadmission Readmit Retire RecoverFromTheft ChangeUpdates AdvanceUpdate
         CertificateIssued MoveConnector DeleteConnector AssignAddress ReportInventory SetMode ConfirmMode CutSessions
         PutCheckpointKey ReportRollback RecordAlerts RecordMail RecordSightings
         ConfirmLogins AskLoginCode AnswerLoginCode ChangePasskeys UseAccount OrderCertificate PublishSigningKey ShareChallenge;

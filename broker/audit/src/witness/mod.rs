@@ -168,7 +168,7 @@ impl Witness {
             && let Some(change) = record::of(command, &self.cluster.state())
         {
             let due = Instant::now()
-                + if is_own && (position <= self.started || record::is_expiry(&change)) {
+                + if is_own && (position <= self.started || record::is_automatic(&change)) {
                     Duration::ZERO
                 } else {
                     GRACE
@@ -296,7 +296,7 @@ impl Witness {
             }
         };
         let broker_name = state.row::<Broker>(&pending.proposer.to_be_bytes()).map(|row| row.name).unwrap_or_default();
-        let is_recovered = !record::is_expiry(&change);
+        let is_recovered = !record::is_automatic(&change);
         let recovered = is_recovered.then_some(Recovered { broker_name, made_ms: pending.time_ms });
         let change = AdminChange { position: Some(position), recovered, ..change };
         let records: Vec<Record> = change.into_parts().into_iter().map(Record::AdminChange).collect();

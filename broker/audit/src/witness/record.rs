@@ -9,10 +9,13 @@ use selvedge_domain::state::Table;
 
 use crate::AdminChange;
 
+const UPDATE_ADVANCE: &str = "update.advance";
+const UPDATE_FAIL: &str = "update.fail";
+
 /// Describes a command, unless it is a broker's own business.
 pub(super) fn of(command: &[Envelope], state: &State) -> Option<AdminChange> {
     let first = command.first()?;
-    if let Some((action, target)) = selvedge_domain::end_date::expiry_in(state, first) {
+    if let Some((action, target)) = selvedge_domain::end_date::expiry_in(state, first).or_else(|| update_step(first)) {
         return Some(AdminChange {
             actor: format!("broker/{}", first.proposer),
             actor_name: state.broker(first.proposer).map(|broker| broker.name).unwrap_or_default(),
@@ -70,9 +73,18 @@ pub(super) fn of(command: &[Envelope], state: &State) -> Option<AdminChange> {
     })
 }
 
-/// Returns true for an expiry. No request causes one, so the record that is made here is the original.
-pub(super) fn is_expiry(change: &AdminChange) -> bool {
-    change.action.ends_with(".expire")
+/// Returns true for an expiry or a step of a rollout. No request causes those, so the record made here is the original.
+pub(super) fn is_automatic(change: &AdminChange) -> bool {
+    change.action.ends_with(".expire") || [UPDATE_ADVANCE, UPDATE_FAIL].contains(&change.action.as_str())
+}
+
+/// The action and target of a step of a rollout.
+fn update_step(first: &Envelope) -> Option<(&'static str, String)> {
+    let Some(Event::UpdatePlanPut(plan)) = first.event.as_ref().filter(|_| first.actor == "broker") else {
+        return None;
+    };
+    let has_failed = plan.failure.as_ref().is_some_and(|it| it.group == plan.group && it.at_ms == first.time_ms);
+    Some((if has_failed { UPDATE_FAIL } else { UPDATE_ADVANCE }, plan.name.clone()))
 }
 
 /// The action and its target. Revocations are named as in the API, because a restore reads these records; anything else

@@ -273,7 +273,7 @@ impl Backups {
             // The cause is logged, and reported by `health`.
             let is_failing = is_due && self.clone().create(context.clone()).await.is_err();
             if is_failing && !was_failing {
-                self.audit_failure(&context).await;
+                self.audit(&context, &self.location(), "failed").await;
             }
             was_failing = is_failing;
             last_check = Some((Instant::now(), revision));
@@ -292,13 +292,14 @@ impl Backups {
         has_failed || lacks_ca || retention::is_due(&times_of(&files), now_ms, self.interval_ms())
     }
 
-    async fn audit_failure(&self, context: &Context) {
+    /// Records a backup that the broker started by itself.
+    pub(crate) async fn audit(&self, context: &Context, location: &str, outcome: &str) {
         let record = AdminChange {
             actor: format!("broker/{}", context.cluster.node()),
             actor_name: self.source.broker.clone(),
             action: CREATE_ACTION.to_owned(),
-            target: clipped(&self.location()),
-            outcome: "failed".to_owned(),
+            target: clipped(location),
+            outcome: outcome.to_owned(),
             ..AdminChange::default()
         };
         context.audit.note_change(record).await;
