@@ -38,6 +38,7 @@ use crate::dial::{self, Via};
 use crate::join::Joined;
 use crate::state::{Lock, SignedBrokers, Store};
 use crate::stream::Error;
+use crate::updates::Updates;
 use crate::ways::Ways;
 use crate::{clock, enrol, lineage, state, trust};
 
@@ -111,6 +112,7 @@ pub struct End {
     pub(crate) woken: Notify,
     /// Set if it has joined by a rule.
     pub(crate) joined: Option<Joined>,
+    pub(crate) updates: Updates,
     store: Store,
     instance: [u8; 16],
     pub(crate) checkpoints: Arc<crate::checkpoint::Store>,
@@ -145,6 +147,7 @@ impl End {
             compromised_below: watch::Sender::new(authorities::compromised_below(&state.anchors)),
             progress: Mutex::new(Progress::open(dir, &state.anchors, authority)),
             joined: Joined::load(dir, &state),
+            updates: Updates::new(state.spiffe.kind(), dir),
             replaced: CancellationToken::new(),
             paused: Arc::default(),
             woken: Notify::new(),
@@ -255,6 +258,7 @@ impl End {
             local_port: 0,
             checkpoint: self.checkpoints.newest(),
             way: String::new(),
+            update: Some(self.updates.status()),
         }
     }
 

@@ -39,6 +39,7 @@ pub mod testing;
 pub mod trace;
 mod trust;
 pub mod udp;
+pub mod updates;
 pub mod ways;
 pub mod worker;
 

@@ -1,18 +1,21 @@
 //! A single request to a web listener that is identified by a pin. Used for enrolment and renewal, when there is no
-//! valid identity yet or any longer.
+//! valid identity yet or any longer, and for downloads.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
-use hyper::Request;
+use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HOST, USER_AGENT};
+use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use reqwest::Url;
 use rustls::ClientConfig;
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
 use crate::cause::{describe, tls_error};
 use crate::http_client;
@@ -97,14 +100,7 @@ pub enum Error {
 ///
 /// **Errors**: if there is no response. A response of any status is a success.
 pub async fn post(web: &str, pin: Pin, time: &TimeSource, path: &str, json: &str) -> Result<(u16, Vec<u8>), Error> {
-    let wrong = |address, source: io::Error| {
-        if tls_error(&source).is_some_and(tls::is_about_time) {
-            Error::Handshake { address, source }
-        } else {
-            Error::WrongCluster { address, source }
-        }
-    };
-    exchange(web, tls::pinned_web_client(pin, time)?, wrong, path, json).await
+    exchange(web, tls::pinned_web_client(pin, time)?, not_pinned, path, json).await
 }
 
 /// The same for a listener whose certificate is verified as `config` says.
@@ -128,55 +124,99 @@ pub async fn authorities(web: &str) -> Result<Option<Authorities>, Error> {
     }
 }
 
+/// Gets `path` from a listener that has proven the pinned key. The caller must limit the size and duration of the body.
+///
+/// **Errors**: as [`post`].
+pub async fn get(web: &str, pin: Pin, time: &TimeSource, path: &str) -> Result<Response<Incoming>, Error> {
+    let connection = Connection::open(web, tls::pinned_web_client(pin, time)?, not_pinned).await?;
+    let response = timeout(TIMEOUT, connection.send(Request::get(path), "")).await;
+    response.map_err(|_| Error::TimedOut(web.to_owned()))?.map_err(|error| exchange_failed(web, error))
+}
+
 async fn exchange(
     web: &str,
-    mut config: ClientConfig,
+    config: ClientConfig,
     untrusted: impl FnOnce(String, io::Error) -> Error,
     path: &str,
     json: &str,
 ) -> Result<(u16, Vec<u8>), Error> {
-    let has_port = web.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-    let url =
-        Url::parse(&format!("https://{web}{path}")).ok().filter(|_| has_port && !web.contains(['/', '@', '?', '#']));
-    let url = url.ok_or_else(|| Error::Address(web.to_owned()))?;
-    let address = format!("{}:{}", url.host_str().unwrap_or_default(), url.port().unwrap_or(443));
-    let name = tls::server_name_of(&address).map_err(|_| Error::Address(web.to_owned()))?;
-    config.alpn_protocols.retain(|protocol| protocol != b"h2");
-    let tls = TlsConnector::from(Arc::new(config));
-    let handshake = |stream| {
-        let handshake = timeout(CONNECT_TIMEOUT, tls.connect(name.clone(), stream));
-        async { handshake.await? }
-    };
-    let target = Target { address: &address, behind: Some((&address, Listener::Web)), within: CONNECT_TIMEOUT };
-    let stream = match Box::pin(outbound::connect(target, &handshake)).await {
-        Ok(connected) => connected.stream,
-        Err(Failure::Handshake(error)) if error.kind() == io::ErrorKind::InvalidData => {
-            return Err(untrusted(web.to_owned(), error));
-        }
-        Err(failure) => {
-            let source = failure.into_error();
-            let may_need_proxy = Proxy::of(&address).is_none() && source.kind() != io::ErrorKind::ConnectionRefused;
-            return Err(Error::Unreachable { address: web.to_owned(), may_need_proxy, source });
-        }
-    };
+    let connection = Connection::open(web, config, untrusted).await?;
     let request = async {
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        // Ends when `sender` is dropped.
-        tokio::spawn(connection);
-        let request = Request::post(path).header(HOST, &address).header(USER_AGENT, http_client::USER_AGENT);
-        let request =
-            request.header(CONTENT_TYPE, "application/json").body(Full::<bytes::Bytes>::from(json.to_owned()))?;
-        let (head, body) = sender.send_request(request).await?.into_parts();
+        let request = Request::post(path).header(CONTENT_TYPE, "application/json");
+        let (head, body) = connection.send(request, json).await?.into_parts();
         let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await?;
-        Ok::<_, Box<dyn std::error::Error + Send + Sync>>((head.status.as_u16(), body.to_bytes().into()))
+        Ok::<_, HttpError>((head.status.as_u16(), body.to_bytes().into()))
     };
-    timeout(TIMEOUT, request).await.map_err(|_| Error::TimedOut(web.to_owned()))?.map_err(|error| {
-        let reason = match error.is::<LengthLimitError>() {
-            true => http_client::BodyError::TooLong(ANSWER_BYTES_MAX).to_string(),
-            false => describe(&*error),
+    let answer = timeout(TIMEOUT, request).await.map_err(|_| Error::TimedOut(web.to_owned()))?;
+    answer.map_err(|error| exchange_failed(web, error))
+}
+
+type HttpError = Box<dyn std::error::Error + Send + Sync>;
+
+/// A connection for one request.
+struct Connection {
+    address: String,
+    stream: TlsStream<TcpStream>,
+}
+
+impl Connection {
+    async fn open(
+        web: &str,
+        mut config: ClientConfig,
+        untrusted: impl FnOnce(String, io::Error) -> Error,
+    ) -> Result<Self, Error> {
+        let has_port = web.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+        let url = Url::parse(&format!("https://{web}{path}"))
+            .ok()
+            .filter(|_| has_port && !web.contains(['/', '@', '?', '#']));
+        let url = url.ok_or_else(|| Error::Address(web.to_owned()))?;
+        let address = format!("{}:{}", url.host_str().unwrap_or_default(), url.port().unwrap_or(443));
+        let name = tls::server_name_of(&address).map_err(|_| Error::Address(web.to_owned()))?;
+        config.alpn_protocols.retain(|protocol| protocol != b"h2");
+        let tls = TlsConnector::from(Arc::new(config));
+        let handshake = |stream| {
+            let handshake = timeout(CONNECT_TIMEOUT, tls.connect(name.clone(), stream));
+            async { handshake.await? }
         };
-        Error::Exchange { address: web.to_owned(), reason }
-    })
+        let target = Target { address: &address, behind: Some((&address, Listener::Web)), within: CONNECT_TIMEOUT };
+        let stream = match Box::pin(outbound::connect(target, &handshake)).await {
+            Ok(connected) => connected.stream,
+            Err(Failure::Handshake(error)) if error.kind() == io::ErrorKind::InvalidData => {
+                return Err(untrusted(web.to_owned(), error));
+            }
+            Err(failure) => {
+                let source = failure.into_error();
+                let may_need_proxy = Proxy::of(&address).is_none() && source.kind() != io::ErrorKind::ConnectionRefused;
+                return Err(Error::Unreachable { address: web.to_owned(), may_need_proxy, source });
+            }
+        };
+        Ok(Self { address, stream })
+    }
+
+    async fn send(self, request: hyper::http::request::Builder, body: &str) -> Result<Response<Incoming>, HttpError> {
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(self.stream)).await?;
+        // Ends when the response has been read or dropped.
+        tokio::spawn(connection);
+        let request = request.header(HOST, &self.address).header(USER_AGENT, http_client::USER_AGENT);
+        let request = request.body(Full::<bytes::Bytes>::from(body.to_owned()))?;
+        Ok(sender.send_request(request).await?)
+    }
+}
+
+fn exchange_failed(web: &str, error: HttpError) -> Error {
+    let reason = match error.is::<LengthLimitError>() {
+        true => http_client::BodyError::TooLong(ANSWER_BYTES_MAX).to_string(),
+        false => describe(&*error),
+    };
+    Error::Exchange { address: web.to_owned(), reason }
+}
+
+fn not_pinned(address: String, source: io::Error) -> Error {
+    if tls_error(&source).is_some_and(tls::is_about_time) {
+        Error::Handshake { address, source }
+    } else {
+        Error::WrongCluster { address, source }
+    }
 }
 
 /// Returns true if the server's certificate was rejected for a reason other than its validity period.

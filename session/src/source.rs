@@ -529,6 +529,7 @@ impl Own {
             must_enrol: self.links.must_enrol(),
             machine: None,
             organisation: self.branding(),
+            update: self.links.update_notice(),
         }
     }
 

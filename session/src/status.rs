@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use selvedge_link::clock;
 use selvedge_link::streams::LinkStatus;
+use selvedge_link::updates::UpdateNotice;
 use selvedge_proto::control::{Branding, Zones};
 use serde::{Deserialize, Serialize};
 
@@ -64,6 +65,9 @@ pub struct Status {
     /// The organisation; `None` if the cluster has none, or no broker has sent it yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub organisation: Option<Branding>,
+    /// A newer version that this client will not install by itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub update: Option<UpdateNotice>,
 }
 
 impl Status {
@@ -153,6 +157,9 @@ impl fmt::Display for Status {
             if !organisation.help.is_empty() {
                 writeln!(f, "help         {}", organisation.help)?;
             }
+        }
+        if let Some(update) = &self.update {
+            writeln!(f, "update       version {} is available: {}", update.version, update.url)?;
         }
         match &self.zones {
             Some(zones) => writeln!(f, "zones        {}", zones.join(" "))?,

@@ -56,7 +56,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::splice::Relay;
 use names::query;
-use peers::{availability, exchange};
+use peers::{availability, exchange, fleet};
 use registry::{ends, owed, sessions, tickets};
 use roles::{agents, branding, posture, sightings};
 use server::{control, listener, strangers};
@@ -67,6 +67,7 @@ pub use caller::countries::Countries;
 pub use caller::standing;
 pub use ground::Ground;
 pub use limits::{Limits, REFUSAL_FLOOR};
+pub use peers::fleet::{Fleet, FleetScope};
 pub use peers::relay_service::RelayService;
 pub use registry::ends::{CONTROL_QUEUE_MAX, OPENS_IN_FLIGHT_MAX};
 pub use registry::tickets::{PARKED_HOPS_MAX, TICKETS_PER_STREAM_MAX};
@@ -129,6 +130,7 @@ pub struct Edge {
     runtime: tokio::runtime::Handle,
     ends: ends::Ends,
     agents: agents::Agents,
+    fleet: fleet::Cache,
     tickets: Arc<tickets::Tickets>,
     sessions: Arc<sessions::Sessions>,
     spare_count: Arc<std::sync::atomic::AtomicU32>,
@@ -207,6 +209,7 @@ impl Edge {
             runtime: tokio::runtime::Handle::current(),
             ends: ends::Ends::default(),
             agents: agents::Agents::default(),
+            fleet: fleet::Cache::default(),
             tickets: Arc::default(),
             sessions: Arc::default(),
             spare_count: Arc::default(),

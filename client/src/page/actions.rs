@@ -71,6 +71,7 @@ impl Page {
         let refused: BTreeSet<_> = overview.refusals.iter().map(|refusal| &refusal.target).collect();
         let rights = (overview.needs_login(), overview.may_act, overview.may_sign_in);
         (status, rights, refused, &overview.failure, &*self.proxy.lock()).hash(&mut hasher);
+        overview.status.as_ref().map(|status| &status.update).hash(&mut hasher);
         let branding = overview.branding();
         (branding.name, branding.help, branding.logo_id).hash(&mut hasher);
         format!("{:x}", hasher.finish())

@@ -3,6 +3,7 @@
 use askama::Template;
 use hyper::StatusCode;
 use selvedge_link::clock;
+use selvedge_link::updates::UpdateNotice;
 use selvedge_proto::control::Branding;
 
 use super::Proxy;
@@ -26,6 +27,7 @@ pub(super) struct Home {
     is_machine: bool,
     user: String,
     problems: Vec<String>,
+    update: Option<UpdateNotice>,
     facts: Vec<(&'static str, String)>,
     /// `None` if there is no list.
     tiles: Option<Vec<Tile>>,
@@ -126,6 +128,7 @@ impl Home {
             is_unlisted,
             user: status.and_then(|status| status.login.as_ref()).map(|login| login.user.clone()).unwrap_or_default(),
             problems: problems.iter().flatten().map(|problem| sentence(problem)).collect(),
+            update: status.and_then(|status| status.update.clone()),
             facts: status.filter(|_| !needs_login).map(|status| facts(status, proxy)).unwrap_or_default(),
             is_partial: applications.as_ref().is_some_and(|list| list.is_partial),
             tiles: applications.map(|list| list.entries.into_iter().map(Tile::new).collect()),

@@ -45,6 +45,7 @@ impl Link {
         let local_port = stream.get_ref().0.local_addr().map_err(Error::Handshake)?.port().into();
         let hello = Hello { way: way.clone(), local_port, ..end.hello() };
         let shown_checkpoint = hello.checkpoint.clone();
+        let reported_update = Mutex::new(hello.update.clone());
         let hello = FromEnd { message: Some(from_end::Message::Hello(hello)) };
         outbox.try_send(hello).map_err(|_| Error::Closed)?;
         let attach = async {
@@ -70,6 +71,8 @@ impl Link {
             is_replaced: AtomicBool::new(false),
             started_ms: clock::boot_ms().checked_signed_diff(hello.uptime_ms).unwrap_or(i64::MIN),
             route,
+            update_offer: Mutex::default(),
+            reported_update,
             shown_checkpoint,
             is_in_doubt: AtomicBool::new(false),
             is_lease_ending: AtomicBool::new(false),

@@ -19,7 +19,9 @@ use parking_lot::Mutex;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use selvedge_proto::control::control_client::ControlClient;
-use selvedge_proto::control::{Broker, FromBroker, FromEnd, Renew, Renewed, TicketsWanted, from_end};
+use selvedge_proto::control::{
+    Broker, FromBroker, FromEnd, Renew, Renewed, TicketsWanted, UpdateOffer, UpdateStatus, from_end,
+};
 use selvedge_proto::hello::Ticket;
 use selvedge_proto::liveness::REST_MAX;
 use selvedge_proto::tls;
@@ -66,6 +68,10 @@ pub struct Link {
     /// When it was started, on this machine's boot clock.
     pub started_ms: i64,
     pub(crate) route: Route,
+    /// The broker's latest offer.
+    pub(crate) update_offer: Mutex<UpdateOffer>,
+    /// The last status that the broker was sent.
+    pub(crate) reported_update: Mutex<Option<UpdateStatus>>,
     /// The checkpoint in this end's `Hello`.
     shown_checkpoint: Vec<u8>,
     is_in_doubt: AtomicBool,

@@ -220,6 +220,10 @@ impl Link {
             Message::LoginStatus(status) => drop(end.login.send_replace(Some(status))),
             Message::Posture(posture) => drop(end.posture.send_replace(Some(Told::new(self.broker.node, posture)))),
             Message::Zones(zones) => drop(end.zones.send_replace(Some(zones))),
+            Message::UpdateOffer(offer) => {
+                *self.update_offer.lock() = offer;
+                end.updates.changed.notify_one();
+            }
             Message::Renewed(renewed) => {
                 if let Some(waiting) = self.renewal.lock().take() {
                     // The requester may have stopped waiting.

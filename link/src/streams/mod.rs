@@ -66,7 +66,16 @@ impl Links {
             events,
             shutdown,
         });
-        let task = tokio::spawn(Supervisor::new(links.clone()).run());
+        let supervisor = Supervisor::new(links.clone());
+        let updating = Box::pin(crate::updates::run(links.clone()));
+        // One task, so that neither keeps the state directory locked after it has ended.
+        let task = tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                () = supervisor.run() => {}
+                () = updating => {}
+            }
+        });
         (links, task)
     }
 
@@ -144,6 +153,7 @@ impl Links {
         let count = self.attached.lock().len();
         ::metrics::gauge!(metrics::CONTROL_STREAMS).set(count as f64);
         self.changed.send_modify(|version| *version += 1);
+        self.end.updates.changed.notify_one();
         self.wake.notify_one();
     }
 }

@@ -2,4 +2,5 @@
 
 pub(crate) mod availability;
 pub(crate) mod exchange;
+pub(crate) mod fleet;
 pub(crate) mod relay_service;

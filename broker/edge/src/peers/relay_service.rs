@@ -17,7 +17,8 @@ use selvedge_proto::control::{Dial, QueryAnswer, SessionReport};
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::relay::relay_server::RelayServer;
 use selvedge_proto::relay::{
-    CheckRequest, CutReply, CutRequest, DialReply, DialRequest, QueryRequest, SoftState, relay_server,
+    BuildsReply, BuildsRequest, CheckRequest, CutReply, CutRequest, DialReply, DialRequest, QueryRequest, SoftState,
+    relay_server,
 };
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Request, Response, Status};
@@ -92,6 +93,13 @@ impl relay_server::Relay for RelayService {
         let query = query.ok_or_else(|| Status::invalid_argument("query"))?;
         let unanswered = QueryAnswer { busy: true, ..QueryAnswer::default() };
         Ok(Response::new(query::ask_here(edge, connector, query).await.unwrap_or(unanswered)))
+    }
+
+    async fn builds(&self, request: Request<BuildsRequest>) -> Result<Response<BuildsReply>, Status> {
+        let edge = self.edge(&request, request.get_ref().node)?.clone();
+        // Raft's thread must not wait for the locks of ends and sessions.
+        let page = tokio::task::spawn_blocking(move || super::fleet::own_page(&edge, request.get_ref()));
+        page.await.map(Response::new).map_err(|error| Status::internal(error.to_string()))
     }
 
     async fn exchange(&self, request: Request<SoftState>) -> Result<Response<SoftState>, Status> {

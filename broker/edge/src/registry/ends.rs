@@ -4,6 +4,7 @@
 //! one, and an older one is refused.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -15,7 +16,7 @@ use selvedge_proto::control::{GoAway, LoginGrant, Open, OpenRefused, from_broker
 use selvedge_proto::hello::Ticket;
 use selvedge_proto::identity::{Kind, Peer, SpiffeId};
 use selvedge_proto::liveness::SILENCE_MAX;
-use selvedge_proto::relay::Machine;
+use selvedge_proto::relay::{Machine, MachineBuild};
 use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 
@@ -76,6 +77,8 @@ pub(crate) struct End {
     pub(crate) stale: Notify,
     /// What administrators are shown about it; never set for clients and workloads.
     pub(crate) machine: OnceLock<Machine>,
+    /// The build, platform and update status that it has reported.
+    pub(crate) build: Mutex<MachineBuild>,
     /// When it attached.
     pub(crate) since: Instant,
     /// When its last message arrived.
@@ -143,6 +146,7 @@ impl End {
             closed,
             stale: Notify::new(),
             machine: OnceLock::new(),
+            build: Mutex::default(),
             since: Instant::now(),
             heard: Mutex::new(Instant::now()),
             rests_until: Mutex::new(Instant::now()),
@@ -398,6 +402,21 @@ impl Ends {
         self.machines.read().values().cloned().collect()
     }
 
+    /// The next `count` machines in the order of their SPIFFE IDs. Workloads are left out.
+    pub(crate) fn page(&self, after: &str, with_clients: bool, count: usize) -> Vec<Arc<End>> {
+        if with_clients {
+            let start: Slot = (after.to_owned(), None);
+            let attached = self.attached.read();
+            let later = attached.range((Bound::Excluded(start), Bound::Unbounded)).map(|(_, end)| end);
+            return later.filter(|end| end.kind() != Kind::Workload).take(count).cloned().collect();
+        }
+        let mut servers = self.of_machines();
+        servers.retain(|end| end.presenter.as_str() > after);
+        servers.sort_unstable_by(|a, b| a.presenter.cmp(&b.presenter));
+        servers.truncate(count);
+        servers
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.attached.read().len()
     }
@@ -526,6 +545,25 @@ pub(crate) mod tests {
         let attach = |end| ends.attach(end, Limits::default());
         assert_eq!((attach(&one), attach(&other)), (Ok(()), Ok(())));
         assert_eq!(ends.all().len(), 2);
+    }
+
+    #[test]
+    fn pages_list_each_machine_once_and_no_workload() {
+        let ends = Ends::default();
+        for (seq, kind) in (8..).zip([Kind::Web, Kind::Client, Kind::Workload, Kind::Connector, Kind::Agent]) {
+            let (end, _sent) = end_of(kind, seq, 1, seq);
+            if !matches!(kind, Kind::Client | Kind::Workload) {
+                end.machine.set(Machine::default()).unwrap();
+            }
+            ends.attach(&end, Limits::default()).unwrap();
+        }
+        let listed = |with_clients| {
+            let next = |after: &str| ends.page(after, with_clients, 1).pop();
+            let all = std::iter::successors(next(""), |last| next(&last.presenter));
+            all.map(|end| end.subject.seq).collect::<Vec<_>>()
+        };
+        assert_eq!(listed(true), [12, 9, 11, 8]);
+        assert_eq!(listed(false), [12, 11, 8]);
     }
 
     #[test]

@@ -11,19 +11,20 @@ use selvedge_domain::{Id, State};
 use selvedge_proto::control::from_broker::Message as Out;
 use selvedge_proto::control::from_end::Message as In;
 use selvedge_proto::control::{
-    self as wire, FromBroker, FromEnd, Hello, LeaseLeft, Ping, Pong, Renewed, Upgrade, control_server,
+    self as wire, FromBroker, FromEnd, Hello, LeaseLeft, Ping, Pong, Renewed, UpdateStatus, Upgrade, control_server,
 };
 use selvedge_proto::feature::{
     AUTHORITIES, DIALLED_ADDRESS, KEEPS_DIRECT, RESTS, RESUME, RULES_IN_PARTS, STAYS_ATTACHED, WEB_APPLICATIONS_3,
 };
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::Kind;
-use selvedge_proto::relay::Machine;
+use selvedge_proto::relay::{Machine, MachineBuild};
 use selvedge_proto::tls::known_authority;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::destinations::Destinations;
 use super::stream::Attached;
+use super::update_offers::Offers;
 use super::{checkpoint, push};
 use crate::caller::standing::{self, Caller, Login, Unfit};
 use crate::limits::HELLO_TIMEOUT;
@@ -47,6 +48,8 @@ pub(crate) const RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(600);
 const BUILD_CHARS_MAX: usize = 64;
 /// The same for its way and its trouble.
 const TEXT_CHARS_MAX: usize = 256;
+/// The same for the reason why an update failed.
+const REASON_CHARS_MAX: usize = 512;
 /// Maximum size of a certificate request in bytes.
 const CSR_BYTES_MAX: usize = 8 * 1024;
 
@@ -185,6 +188,12 @@ async fn greet(
             ..Machine::default()
         });
     }
+    *end.build.lock() = MachineBuild {
+        build: printable_build(&hello.build),
+        platform: printable_build(&hello.platform),
+        update: hello.update.as_ref().map(printable_update),
+        ..MachineBuild::default()
+    };
     answer(Out::Hello(own_hello(edge, &state, hello.stream)));
     edge.tickets.open_stream(end.key);
     if let Err(refused) = edge.ends.attach(&end, edge.limits()) {
@@ -220,6 +229,18 @@ async fn greet(
 /// Makes a reported build safe to show in a terminal, and small enough to send to every broker each second.
 fn printable_build(reported: &str) -> String {
     printable(reported, BUILD_CHARS_MAX)
+}
+
+fn printable_update(reported: &UpdateStatus) -> UpdateStatus {
+    UpdateStatus {
+        host: printable_build(&reported.host),
+        unsupported: printable(&reported.unsupported, TEXT_CHARS_MAX),
+        attempt: reported.attempt,
+        follows_broker: reported.follows_broker,
+        version: printable_build(&reported.version),
+        phase: reported.phase,
+        reason: printable(&reported.reason, REASON_CHARS_MAX),
+    }
 }
 
 fn printable(reported: &str, chars_max: usize) -> String {
@@ -273,6 +294,9 @@ async fn run(
     end.stale.notify_one();
     let (mut told, mut destinations) = (push::Told::default(), Destinations::default());
     let mut checkpoints = checkpoint::Feed::new(edge);
+    let mut offers = Offers::default();
+    // Before the zones, which `client status` waits for.
+    offers.refresh(edge, end);
     let mut pings = Pings::new(edge.started, end.key);
     let mut ping_due = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
     let mut watch = silence::Watch::default();
@@ -330,6 +354,9 @@ async fn run(
                 if has_expired(edge, end) {
                     return edge.expel(end, Unfit::Expired);
                 }
+                offers.refresh(edge, end);
+                // A withdrawn offer must arrive before the download ends.
+                let can_rest = can_rest && !offers.is_updating();
                 let rest = pings::rest(end.kind(), edge.ends.len(), edge.limits().pings_per_second);
                 let rest = if can_rest && !rest.is_zero() && silence::may_rest(edge, end) { rest } else { Duration::ZERO };
                 let Some(ping) = pings.ping(Instant::now(), rest) else { return end.close("silent") };
@@ -419,6 +446,7 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
             tokio::spawn(forward::answer(edge.clone(), end.clone(), ask));
         }
         In::Trouble(trouble) => *end.trouble.lock() = printable(&trouble.text, TEXT_CHARS_MAX),
+        In::UpdateStatus(status) => end.build.lock().update = Some(printable_update(&status)),
         In::Why(ask) if is_caller => {
             tokio::spawn(resolve::explain(edge.clone(), end.clone(), ask));
         }

@@ -10,3 +10,4 @@ pub(crate) mod reached;
 mod shed_handshakes;
 pub(crate) mod strangers;
 pub(crate) mod stream;
+mod update_offers;

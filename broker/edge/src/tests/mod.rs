@@ -20,3 +20,4 @@ mod posture;
 mod resting;
 mod simulation;
 mod strangers;
+mod updates;

@@ -1,0 +1,60 @@
+//! Tells a machine which version it should run, and when to install it.
+//!
+//! **Invariant:** a broker offers nothing without its lease, and no version above its own.
+
+use selvedge_domain::State;
+use selvedge_domain::rows::UpdateGroup;
+use selvedge_domain::state::{Table, TableSnapshot};
+use selvedge_proto::control::UpdateOffer;
+use selvedge_proto::control::from_broker::Message as Out;
+use selvedge_proto::identity::Kind;
+use selvedge_types::Version;
+
+use crate::Edge;
+use crate::caller::standing::subject_of;
+use crate::registry::ends::End;
+
+/// What one stream was last offered.
+#[derive(Default)]
+pub(super) struct Offers {
+    /// The plans that `sent` is based on; `None` without a lease.
+    plans: Option<TableSnapshot>,
+    sent: UpdateOffer,
+}
+
+impl Offers {
+    /// Sends the offer, if it has changed.
+    pub(super) fn refresh(&mut self, edge: &Edge, end: &End) {
+        if end.build.lock().update.is_none() {
+            return;
+        }
+        let state = edge.ground.state();
+        let plans = edge.ground.lease_open().then(|| state.snapshot_of(Table::UpdatePlan));
+        if self.plans.as_ref().zip(plans.as_ref()).is_some_and(|(known, current)| known.is_same(current)) {
+            return;
+        }
+        let offer = plans.as_ref().and_then(|_| offer(edge, &state, end));
+        let offer = offer.filter(|it| it.version.parse::<Version>().is_ok_and(|version| version <= Version::current()));
+        // An empty offer withdraws the previous one.
+        let offer = offer.unwrap_or_default();
+        self.plans = plans;
+        if offer != self.sent {
+            end.send(Out::UpdateOffer(offer.clone()));
+            self.sent = offer;
+        }
+    }
+
+    /// Returns true if it is the machine's turn to update.
+    pub(super) fn is_updating(&self) -> bool {
+        self.sent.attempt != 0
+    }
+}
+
+fn offer(edge: &Edge, state: &State, end: &End) -> Option<UpdateOffer> {
+    if let Some(attempt) = state.update_offer(subject_of(end.kind(), end.subject)?) {
+        return Some(UpdateOffer { version: attempt.version, attempt: attempt.number, ..UpdateOffer::default() });
+    }
+    let plan = matches!(end.kind(), Kind::Client | Kind::Workload).then(|| state.update_plan(UpdateGroup::CLIENTS))?;
+    let download_url = format!("{}/download", edge.public_url);
+    plan.is_active().then_some(UpdateOffer { version: plan.target, attempt: 0, download_url })
+}
