@@ -1,6 +1,7 @@
 """Tests the macOS archive's scripts on Linux, below a temporary DESTDIR and with a stand-in for the program."""
 
 import hashlib
+import json
 import os
 import plistlib
 import subprocess
@@ -85,6 +86,40 @@ class Installer(unittest.TestCase):
         self.assertIn("for Linux", self.download("Darwin", "arm64", "join", "a.example", code=2))
         self.assertIn("does not match", self.download("Darwin", "arm64", checksum="0" * 64, code=2))
         self.assertEqual(self.files(), [])
+
+    def test_the_download_script_checks_the_signature_with_the_machines_keys(self):
+        minisign = subprocess.check_output([ROOT / "scripts/tool", "minisign"], text=True).strip()
+        tools = self.work / "tools"
+        keys = self.disk / "etc/selvedge/release.pub"
+        manifest = self.work / "download" / f"{self.archive.name.rpartition('_')[0]}.manifest.json"
+        for folder in [tools, keys.parent, manifest.parent]:
+            folder.mkdir(parents=True)
+        (tools / "minisign").write_text(f'#!/bin/sh\nexec "{minisign}" "$@"\n')
+        (tools / "minisign").chmod(0o755)
+
+        def run_minisign(*arguments):
+            subprocess.run([minisign, *arguments], cwd=self.work, check=True, capture_output=True)
+
+        def publish(content, key):
+            file = {"name": self.archive.name, "sha256": hashlib.sha256(content).hexdigest()}
+            manifest.write_text(json.dumps({"files": [file]}))
+            if key:
+                run_minisign("-S", "-s", key, "-m", manifest)
+
+        for key in ["old", "new", "untrusted"]:
+            run_minisign("-G", "-W", "-s", key, "-p", f"{key}.pub")
+        keys.write_text((self.work / "old.pub").read_text() + (self.work / "new.pub").read_text())
+        self.assertIn("cannot download", self.download("Darwin", "arm64", code=2))
+        # Without minisign, the script uses OpenSSL.
+        for path in [os.environ["PATH"], f"{tools}:{os.environ['PATH']}"]:
+            self.env["PATH"] = path
+            publish(b"another archive", "new")
+            self.assertIn("does not match", self.download("Darwin", "arm64", code=2))
+            for key in [None, "untrusted"]:
+                publish(self.archive.read_bytes(), key)
+                self.assertIn("not signed by a key", self.download("Darwin", "arm64", code=2))
+            publish(self.archive.read_bytes(), "new")
+            self.download("Darwin", "arm64")
 
     def download(self, system, machine, *arguments, checksum=None, code=0):
         """Runs a broker's install.sh as if on another machine, with a folder in place of the broker."""

@@ -16,15 +16,18 @@ use selvedge_cluster::Caller;
 use selvedge_domain::rows::{Broker, BrokerRole};
 use selvedge_proto::relay::admin_client::AdminClient;
 use selvedge_proto::relay::admin_server::{self, AdminServer};
-use selvedge_proto::relay::{AskReply, AskRequest, FindingsRequest};
+use selvedge_proto::relay::{
+    AskReply, AskRequest, BrokerUpdate, BrokerUpdateRequest, FindingsRequest, ReleaseChunkReply, ReleaseChunkRequest,
+    ReleasesReply, ReleasesRequest,
+};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tonic::Status;
 use tower::ServiceExt as _;
 
-use crate::Context;
 use crate::api::health;
 use crate::listener::Source;
+use crate::{Context, download};
 
 /// How long another broker may take: a page is shown without those that take longer.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,17 +49,20 @@ impl AdminService {
     pub fn new(hook: Hook) -> AdminServer<Self> {
         AdminServer::new(Self(hook)).max_encoding_message_size(ANSWER_BYTES_MAX)
     }
+
+    /// This broker's context, if the caller is a broker.
+    fn context_for<T>(&self, request: &tonic::Request<T>) -> Result<Arc<Context>, Status> {
+        Caller::of(request)?;
+        let (context, _) = self.0.get().ok_or_else(starting)?;
+        Ok(context.clone())
+    }
 }
 
 #[tonic::async_trait]
 impl admin_server::Admin for AdminService {
     async fn ask(&self, request: tonic::Request<AskRequest>) -> Result<tonic::Response<AskReply>, Status> {
         Caller::of(&request)?;
-        let router = self
-            .0
-            .get()
-            .and_then(|(_, router)| router.clone())
-            .ok_or_else(|| Status::unavailable("this broker is starting"))?;
+        let router = self.0.get().and_then(|(_, router)| router.clone()).ok_or_else(starting)?;
         let answered = selvedge_broker_core::background::run(answer(router, request.into_inner())).await;
         answered
             .ok_or_else(|| Status::internal("the request failed"))?
@@ -65,12 +71,40 @@ impl admin_server::Admin for AdminService {
     }
 
     async fn findings(&self, request: tonic::Request<FindingsRequest>) -> Result<tonic::Response<AskReply>, Status> {
-        Caller::of(&request)?;
-        let (context, _) = self.0.get().cloned().ok_or_else(|| Status::unavailable("this broker is starting"))?;
+        let context = self.context_for(&request)?;
         let found = health::of_this_broker(context).await.map_err(|error| Status::internal(error.to_string()))?;
         let body = serde_json::json!(found).to_string().into_bytes();
         Ok(tonic::Response::new(AskReply { status: StatusCode::OK.as_u16().into(), body }))
     }
+
+    async fn releases(
+        &self,
+        request: tonic::Request<ReleasesRequest>,
+    ) -> Result<tonic::Response<ReleasesReply>, Status> {
+        let context = self.context_for(&request)?;
+        Ok(tonic::Response::new(ReleasesReply { releases: download::held_releases(&context.site).await }))
+    }
+
+    async fn release_chunk(
+        &self,
+        request: tonic::Request<ReleaseChunkRequest>,
+    ) -> Result<tonic::Response<ReleaseChunkReply>, Status> {
+        let context = self.context_for(&request)?;
+        let data = download::read_chunk(&context.site, request.get_ref()).await?;
+        Ok(tonic::Response::new(ReleaseChunkReply { data }))
+    }
+
+    async fn update(
+        &self,
+        request: tonic::Request<BrokerUpdateRequest>,
+    ) -> Result<tonic::Response<BrokerUpdate>, Status> {
+        let update = self.context_for(&request)?.release_status.update.lock().clone();
+        update.map(tonic::Response::new).ok_or_else(starting)
+    }
+}
+
+fn starting() -> Status {
+    Status::unavailable("this broker is starting")
 }
 
 /// Sends a request through the router, which checks the credential as if the administrator had called this broker.

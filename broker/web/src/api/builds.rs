@@ -1,4 +1,4 @@
-//! Machines that run an older build than the brokers.
+//! Machines that run an older or newer build than the brokers.
 
 use std::collections::BTreeMap;
 
@@ -9,25 +9,33 @@ use selvedge_domain::rows::EnrolKind;
 
 use super::some_of;
 use crate::Context;
-use crate::download::version_numbers;
+use crate::download::VersionOrder;
 
-/// One finding for each kind of machine and build. While brokers differ, the oldest counts: they are upgraded first.
+/// One finding for each kind of machine and build. While brokers differ, any build from their oldest to their newest is fine.
 pub(super) fn findings(context: &Context, state: &State, status: &Status) -> Vec<Finding> {
     let brokers = status.members.iter().filter_map(|member| member.build.as_deref());
-    let Some(current) = brokers.min_by_key(|build| version_numbers(build)) else { return Vec::new() };
+    let Some(oldest) = brokers.clone().min_by_key(|build| VersionOrder::of(build)) else { return Vec::new() };
+    let newest = brokers.max_by_key(|build| VersionOrder::of(build)).unwrap_or(oldest);
+    let expected = VersionOrder::of(oldest)..=VersionOrder::of(newest);
     let attached = context.edge.as_ref().map(|edge| edge.machines()).unwrap_or_default();
-    let mut older: BTreeMap<(&str, &str), Vec<String>> = BTreeMap::new();
-    for (id, machine) in attached.iter().filter(|(_, it)| version_numbers(&it.build) < version_numbers(current)) {
+    let mut differing: BTreeMap<(&str, &str), Vec<String>> = BTreeMap::new();
+    for (id, machine) in attached.iter().filter(|(_, it)| !expected.contains(&VersionOrder::of(&it.build))) {
         let rows = EnrolKind::WITH_ID.into_iter().filter_map(|kind| Some((kind, state.enrolled(kind.subject(*id)?)?)));
         for (kind, row) in rows {
-            older.entry((kind.as_str(), &machine.build)).or_default().push(row.name);
+            differing.entry((kind.as_str(), &machine.build)).or_default().push(row.name);
         }
     }
     let finding = |((kind, build), names): ((&str, &str), Vec<String>)| {
+        let is_newer = VersionOrder::of(build) > *expected.end();
+        let current = if is_newer { newest } else { oldest };
         let build = if build.is_empty() { "an unknown build" } else { build };
         let message = format!("brokers run {current}, but these {kind}s run {build}: {}", some_of(&names, "machines"));
+        if is_newer {
+            let next = format!("upgrade the brokers: `selvedge update start {build} --group brokers`");
+            return Finding::new("build_newer", format!("{kind} {build}"), message, next);
+        }
         let next = format!("upgrade them to the brokers' build; `selvedge {kind} list` shows each machine's build");
         Finding::new("build_older", format!("{kind} {build}"), message, next)
     };
-    older.into_iter().map(finding).collect()
+    differing.into_iter().map(finding).collect()
 }

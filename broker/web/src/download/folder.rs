@@ -1,9 +1,13 @@
 //! The folder of packages, named as `make dist` names them: `selvedge_VERSION_ARCHITECTURE.FORMAT`.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::Path;
 
+use selvedge_update::{Manifest, Version};
 use tokio::fs::{self, File};
+
+use crate::Site;
 
 /// Endings of names, and whom they are for.
 const FORMATS: [(&str, System, &str); 6] = [
@@ -14,7 +18,22 @@ const FORMATS: [(&str, System, &str); 6] = [
     ("msi", System::Windows, "Windows 10 or later"),
     ("macos.tar.gz", System::Macos, "macOS 13 or later"),
 ];
-const CHECKSUMS: &str = "SHA256SUMS";
+pub(super) const APT_INDEX: &str = "InRelease";
+pub(super) const DNF_INDEX: &str = "repodata/repomd.xml";
+/// Checksums, public keys and repository indexes, which cover every version in the folder.
+const SHARED_FILES: [&str; 11] = [
+    "SHA256SUMS",
+    "SHA256SUMS.minisig",
+    "release.pub",
+    "release.asc",
+    APT_INDEX,
+    "Packages",
+    DNF_INDEX,
+    "repodata/repomd.xml.asc",
+    "repodata/primary.xml.gz",
+    "repodata/filelists.xml.gz",
+    "repodata/other.xml.gz",
+];
 /// Entries of the folder that are looked at.
 const ENTRIES_MAX: usize = 1_000;
 
@@ -71,58 +90,140 @@ impl System {
     }
 }
 
-/// The numbers that a version begins with, by which versions are ordered.
-pub(crate) fn version_numbers(version: &str) -> Vec<u64> {
-    version.split(['.', '-', ' ']).map_while(|part| part.parse().ok()).collect()
+/// Orders versions, including those of unsigned packages and unknown builds, which need not be semantic versions.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct VersionOrder {
+    numbers: Vec<u64>,
+    semantic: Option<Version>,
 }
 
-/// The newest package of each format and architecture; none if the folder cannot be read.
-pub(super) async fn newest(folder: &Path) -> Vec<Package> {
-    let Ok(mut entries) = fs::read_dir(folder).await else { return Vec::new() };
-    let mut packages = Vec::new();
-    for _ in 0..ENTRIES_MAX {
-        let Ok(Some(entry)) = entries.next_entry().await else { break };
-        if let Some(package) = entry.file_name().to_str().and_then(Package::parse)
-            && open(folder, &package.name).await.is_some()
-        {
-            packages.push(package);
+impl VersionOrder {
+    pub(crate) fn of(version: &str) -> Self {
+        let numbers = version.split(['.', '-', ' ']).map_while(|part| part.parse().ok());
+        let semantic: Option<Version> = version.parse().ok();
+        // Any further numbers of a semantic version belong to its pre-release.
+        Self { numbers: numbers.take(if semantic.is_some() { 3 } else { usize::MAX }).collect(), semantic }
+    }
+}
+
+/// A file that may be served.
+pub(super) struct Opened {
+    pub file: File,
+    pub bytes: u64,
+}
+
+impl Site {
+    /// One package of each format and architecture: the newest that is not ahead of `brokers`, or else the oldest.
+    pub(super) async fn offered(&self, brokers: &VersionOrder) -> Vec<Package> {
+        let mut packages = Vec::new();
+        for name in [names(&self.packages).await, names(&self.release_cache).await].concat() {
+            if let Some(package) = Package::parse(&name)
+                && self.open(&name).await.is_ok()
+            {
+                packages.push(package);
+            }
+        }
+        packages.sort_by_cached_key(|package| VersionOrder::of(&package.version));
+        let mut by_kind = BTreeMap::new();
+        for package in packages {
+            let kind = (package.architecture, package.label);
+            if VersionOrder::of(&package.version) <= *brokers || !by_kind.contains_key(&kind) {
+                by_kind.insert(kind, package);
+            }
+        }
+        by_kind.into_values().collect()
+    }
+
+    /// Prefers the cache, which has a file only if the operator's is missing or damaged.
+    pub(super) async fn open(&self, name: &str) -> io::Result<Opened> {
+        match open(&self.release_cache, name).await {
+            Ok(opened) => Ok(opened),
+            Err(_) => open(&self.packages, name).await,
         }
     }
-    packages.sort_by_key(|package| version_numbers(&package.version));
-    let by_kind: BTreeMap<_, _> = packages.into_iter().map(|it| ((it.architecture, it.label), it)).collect();
-    by_kind.into_values().collect()
 }
 
-/// Opens a package or the checksums, and returns the size too.
-pub(super) async fn open(folder: &Path, name: &str) -> Option<(File, u64)> {
-    let path = (name == CHECKSUMS || Package::parse(name).is_some()).then(|| folder.join(name))?;
+/// The names in a folder; none if it cannot be read.
+pub(super) async fn names(folder: &Path) -> Vec<String> {
+    let Ok(mut entries) = fs::read_dir(folder).await else { return Vec::new() };
+    let mut names = Vec::new();
+    for _ in 0..ENTRIES_MAX {
+        let Ok(Some(entry)) = entries.next_entry().await else { break };
+        names.extend(entry.file_name().into_string());
+    }
+    names
+}
+
+/// Opens a file of a release. Any other counts as not found.
+pub(super) async fn open(folder: &Path, name: &str) -> io::Result<Opened> {
+    let is_served = SHARED_FILES.contains(&name) || Package::parse(name).is_some() || version_of(name).is_some();
+    let path = folder.join(name);
     // Before opening: that would wait for ever at a named pipe.
-    fs::metadata(&path).await.ok().filter(std::fs::Metadata::is_file)?;
-    let opened = File::open(&path).await.inspect_err(|error| tracing::warn!(name, %error, "cannot read a package"));
-    let file = opened.ok()?;
-    let bytes = file.metadata().await.ok()?.len();
-    Some((file, bytes))
+    if !is_served || !fs::metadata(&path).await?.is_file() {
+        return Err(io::ErrorKind::NotFound.into());
+    }
+    let file = File::open(&path).await.inspect_err(|error| tracing::warn!(name, %error, "cannot read a package"))?;
+    let bytes = file.metadata().await?.len();
+    Ok(Opened { file, bytes })
+}
+
+/// The release to which a package, a manifest or its signature belongs.
+pub(super) fn version_of(name: &str) -> Option<Version> {
+    match Package::parse(name) {
+        Some(package) => package.version.parse().ok(),
+        None => Manifest::version_of(name.strip_suffix(".minisig").unwrap_or(name)),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn only_packages_are_offered_and_the_newest_of_each_kind() {
-        let dir = tempfile::tempdir().unwrap();
-        let others = ["root.key", "selvedge_1_amd64.deb.part", "selvedge_9;x_amd64.deb", "selvedge_9'_amd64.rpm"];
-        for name in
-            ["selvedge_0.9.0_amd64.deb", "selvedge_0.10.0_amd64.deb", "selvedge_0.9.0_arm64.deb"].iter().chain(&others)
-        {
-            std::fs::write(dir.path().join(name), "x").unwrap();
+    fn site_with(dir: &Path, names: &[&str]) -> Site {
+        for name in names {
+            std::fs::create_dir_all(dir.join(name).parent().unwrap()).unwrap();
+            std::fs::write(dir.join(name), "x").unwrap();
         }
-        let names: Vec<_> = newest(dir.path()).await.into_iter().map(|package| package.name).collect();
-        assert_eq!(names, ["selvedge_0.10.0_amd64.deb", "selvedge_0.9.0_arm64.deb"]);
-        assert!(open(dir.path(), "selvedge_0.9.0_amd64.deb").await.is_some());
-        std::fs::create_dir(dir.path().join("selvedge_")).unwrap();
-        for name in others.into_iter().chain(["selvedge_/../selvedge_0.9.0_amd64.deb"]) {
-            assert!(open(dir.path(), name).await.is_none(), "{name}");
+        Site { packages: dir.to_owned(), release_cache: dir.join("cache"), ..Site::default() }
+    }
+
+    #[tokio::test]
+    async fn only_the_files_of_releases_are_served() {
+        let dir = tempfile::tempdir().unwrap();
+        let served = ["selvedge_1_amd64.deb", "selvedge_1.0.0.manifest.json.minisig", "release.pub", DNF_INDEX];
+        let others = [
+            "release.key",
+            "repodata/notes",
+            "repodata/../release.pub",
+            "selvedge_1_amd64.deb.part",
+            "selvedge_9;x_amd64.deb",
+            "selvedge_9'_amd64.rpm",
+            "selvedge_/1.0.0.manifest.json",
+            "selvedge_/../selvedge_1_amd64.deb",
+        ];
+        let names = [&served[..], &others[..]].concat();
+        let site = site_with(dir.path(), &names);
+        for name in names {
+            assert_eq!(site.open(name).await.is_ok(), served.contains(&name), "{name}");
+        }
+        assert_eq!(site.offered(&VersionOrder::of("9.0.0")).await.len(), 1);
+    }
+
+    #[tokio::test]
+    async fn the_newest_package_that_is_not_ahead_of_the_brokers_is_offered() {
+        let dir = tempfile::tempdir().unwrap();
+        let names = [
+            "selvedge_0.9.0_amd64.deb",
+            "selvedge_0.10.0-1_amd64.deb",
+            "cache/selvedge_0.10.0_amd64.deb",
+            "selvedge_0.9.0_arm64.deb",
+        ];
+        let site = site_with(dir.path(), &names);
+        for (brokers, amd64) in
+            [("0.1.0", "0.9.0"), ("0.9.5", "0.9.0"), ("0.10.0-rc.1", "0.10.0-1"), ("0.10.0", "0.10.0")]
+        {
+            let offered = site.offered(&VersionOrder::of(brokers)).await;
+            assert_eq!(Vec::from_iter(offered.into_iter().map(|it| it.version)), [amd64, "0.9.0"], "{brokers}");
         }
     }
 }

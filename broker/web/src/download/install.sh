@@ -35,6 +35,55 @@ choose() {
   fi
 }
 
+# Prints the file with the release keys that this machine trusts. A key from the broker would prove nothing.
+key_file() {
+  for folder in /etc /usr/local/share /usr/share; do
+    [ -e "${DESTDIR:-}$folder/selvedge/release.pub" ] && echo "${DESTDIR:-}$folder/selvedge/release.pub" && return 0
+  done
+  return 1
+}
+
+# Checks the manifest's signature with the minisign public key $1.
+is_signed_by() {
+  if has minisign; then
+    minisign -V -P "$1" -m "$dir/manifest"
+    return
+  fi
+  # The raw Ed25519 key and signature follow an algorithm and a key ID. OpenSSL needs a DER header before the key.
+  { echo MCowBQYDK2VwAyEA | base64 -d && echo "$1" | base64 -d | tail -c 32; } >"$dir/key"
+  sed -n 2p "$dir/manifest.minisig" | base64 -d | tail -c 64 >"$dir/signature"
+  openssl dgst -blake2b512 -binary -out "$dir/digest" "$dir/manifest" &&
+    openssl pkeyutl -verify -rawin -pubin -keyform DER -inkey "$dir/key" -sigfile "$dir/signature" -in "$dir/digest"
+}
+
+check_signature() {
+  if ! has minisign && ! openssl pkeyutl -help 2>&1 | grep -q rawin; then
+    echo "install: the signature was not checked: that needs minisign or OpenSSL 3" >&2
+    return
+  fi
+  curl -fsS --retry 5 -o "$dir/manifest.minisig" "$url/download/$manifest.minisig" ||
+    stop "cannot download $manifest.minisig: copy it to the broker"
+  while read -r key || [ -n "$key" ]; do
+    case $key in RW*) is_signed_by "${key%%[[:space:]]*}" >/dev/null 2>&1 && return ;; esac
+  done <"$keys"
+  stop "$manifest is not signed by a key in $keys"
+}
+
+# Checks the package against its release's manifest, which must be signed if this machine has a release key.
+verify() {
+  actual="$(sha256 <"$dir/$package")"
+  manifest="${package%_*}.manifest.json"
+  if curl -fs --retry 5 -o "$dir/manifest" "$url/download/$manifest"; then
+    if keys="$(key_file)"; then check_signature; fi
+    tr -d ' \n' <"$dir/manifest" | tr '{' '\n' | grep -F "\"$package\"" | grep -qF "\"${actual%% *}\"" ||
+      stop "$package does not match $manifest: copy it to the broker again"
+  elif keys="$(key_file)"; then
+    stop "cannot download $manifest, which $keys must verify: copy it and its signature to the broker"
+  elif sum="$(curl -fs "$url/download/SHA256SUMS" | grep -F " $package")"; then
+    [ "${actual%% *}" = "${sum%% *}" ] || stop "$package does not match SHA256SUMS: copy it to the broker again"
+  fi
+}
+
 main() {
   [ "$(id -u)" = 0 ] || stop "this needs root: run it with sudo"
   system="$(uname -s)"
@@ -49,10 +98,7 @@ main() {
   trap 'rm -rf "$dir"' EXIT
   echo "install: downloading $package" >&2
   curl -fsS --retry 5 --speed-limit 1000 --speed-time 60 -o "$dir/$package" "$url/download/$package"
-  if sum="$(curl -fs "$url/download/SHA256SUMS" | grep -F " $package")"; then
-    actual="$(sha256 <"$dir/$package")"
-    [ "${actual%% *}" = "${sum%% *}" ] || stop "$package does not match SHA256SUMS: copy it to the broker again"
-  fi
+  verify
   program=/usr/bin/selvedge
   case $package in
   *.deb) dpkg --refuse-downgrade --skip-same-version --install "$dir/$package" ;;

@@ -1,9 +1,17 @@
-//! The packages that an operator has put in a folder, with a page and an install script. Anybody may download them.
+//! Releases: serves them to anybody with a page and an install script, copies them between brokers, and updates this one.
 //!
-//! **Invariant:** only files with the name of a package are served, whatever else is in the folder.
+//! **Invariant:** only files with the names of a release are served, whatever else is in the folder.
 
+mod cache;
 mod folder;
+mod mirror;
 mod offer;
+mod origin;
+mod own_update;
+mod peers;
+mod source_url;
+#[cfg(test)]
+mod tests;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -16,7 +24,10 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Redirect, Response};
 use axum::routing::get;
 use futures::StreamExt as _;
+use parking_lot::Mutex;
+use selvedge_api::health::Finding;
 use selvedge_proto::places::{Places, prefix};
+use selvedge_proto::relay::BrokerUpdate;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::io::ReaderStream;
@@ -26,9 +37,14 @@ use crate::listener::Source;
 use crate::login::page::render;
 use crate::router::Route;
 use crate::{Context, Problem};
-use folder::System;
-pub(crate) use folder::version_numbers;
-use offer::{Cluster, Page};
+pub(crate) use folder::VersionOrder;
+use folder::{APT_INDEX, DNF_INDEX, Opened, Package, System};
+pub use mirror::mirror_releases;
+use offer::{Cluster, Page, Repositories};
+pub(crate) use origin::check_release;
+pub(crate) use own_update::broker_updates;
+pub use own_update::update_broker;
+pub(crate) use peers::{held_releases, read_chunk, releases};
 
 const SCRIPT: &str = include_str!("install.sh");
 /// Downloads at a time, in all and from one address prefix.
@@ -49,6 +65,15 @@ pub(crate) enum ClientSetup {
     Command(String),
 }
 
+/// What this broker's background tasks last found.
+#[derive(Default)]
+pub(crate) struct ReleaseStatus {
+    /// Targets that it cannot serve.
+    pub findings: Mutex<Vec<Finding>>,
+    /// Its own update; none while it starts.
+    pub update: Mutex<Option<BrokerUpdate>>,
+}
+
 pub(crate) struct Slots {
     all: Arc<Semaphore>,
     by_prefix: Places<IpAddr>,
@@ -67,7 +92,7 @@ pub(crate) fn routes() -> Vec<Route> {
         route("/download", get(page)),
         route("/download/", get(async || Redirect::to("/download"))),
         route("/download/install.sh", get(script)),
-        route("/download/{name}", get(file)),
+        route("/download/{*name}", get(file)),
     ]
 }
 
@@ -75,7 +100,7 @@ impl Context {
     /// URL of the install script, if there are packages for Linux and `curl` can be expected to trust it.
     pub async fn install_url(&self) -> Option<String> {
         let cluster = self.offered_cluster();
-        let packages = folder::newest(&self.site.packages).await;
+        let packages = self.offered_packages().await;
         cluster.script_installs(System::Linux, &packages).then_some(cluster.script_url)
     }
 
@@ -91,6 +116,13 @@ impl Context {
         }
     }
 
+    async fn offered_packages(&self) -> Vec<Package> {
+        let builds = self.cluster.status().members.into_iter().filter_map(|member| member.build);
+        let oldest =
+            builds.map(|build| VersionOrder::of(&build)).fold(VersionOrder::of(selvedge_types::version()), Ord::min);
+        self.site.offered(&oldest).await
+    }
+
     fn offered_cluster(&self) -> Cluster {
         Cluster {
             host: self.login.public_url.trim_start_matches("https://").to_owned(),
@@ -101,8 +133,12 @@ impl Context {
 }
 
 async fn page(State(context): State<Arc<Context>>, headers: HeaderMap) -> Response {
-    let packages = folder::newest(&context.site.packages).await;
-    let page = Page::new(user_agent(&headers), &context.offered_cluster(), &packages);
+    let packages = context.offered_packages().await;
+    let repositories = Repositories {
+        has_apt: context.site.open(APT_INDEX).await.is_ok(),
+        has_dnf: context.site.open(DNF_INDEX).await.is_ok(),
+    };
+    let page = Page::new(user_agent(&headers), &context.offered_cluster(), &packages, repositories);
     ([(header::VARY, "User-Agent")], render(StatusCode::OK, "Connect this machine", &page)).into_response()
 }
 
@@ -111,7 +147,7 @@ fn user_agent(headers: &HeaderMap) -> &str {
 }
 
 async fn script(State(context): State<Arc<Context>>) -> Response {
-    let packages = folder::newest(&context.site.packages).await;
+    let packages = context.offered_packages().await;
     let names: Vec<_> = packages.iter().map(|package| package.name.as_str()).collect();
     let url = context.login.public_url.replace('\'', "%27");
     let text = SCRIPT.replace("@PACKAGES@", &names.join(" ")).replace("@URL@", &url);
@@ -127,8 +163,8 @@ async fn file(
     let slot = slots.all.clone().try_acquire_owned().ok();
     let slot = slot.zip(slots.by_prefix.take(prefix(source.ip()), DOWNLOADS_PER_PREFIX_MAX));
     let slot = slot.ok_or_else(|| Problem::too_many(5))?;
-    let found = folder::open(&context.site.packages, &name).await;
-    let (file, bytes) = found.ok_or_else(|| Problem::not_found("package not found: see `/download`"))?;
+    let found = context.site.open(&name).await;
+    let Opened { file, bytes } = found.map_err(|_| Problem::not_found("package not found: see `/download`"))?;
     let (sender, chunks) = mpsc::channel(2);
     // A task of its own: a body is not polled while its reader stalls, and would keep the slot.
     tokio::spawn(tokio::time::timeout(DOWNLOAD_TIMEOUT, async move {

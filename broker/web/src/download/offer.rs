@@ -10,6 +10,15 @@ use super::folder::{Package, System};
 pub(super) struct Page {
     is_phone: bool,
     offers: Vec<Offer>,
+    host: String,
+    repositories: Repositories,
+}
+
+/// The package repositories that this broker serves.
+#[derive(Default)]
+pub(super) struct Repositories {
+    pub has_apt: bool,
+    pub has_dnf: bool,
 }
 
 /// What the install lines say about the cluster.
@@ -34,7 +43,7 @@ struct Offer {
 }
 
 impl Page {
-    pub(super) fn new(user_agent: &str, cluster: &Cluster, packages: &[Package]) -> Self {
+    pub(super) fn new(user_agent: &str, cluster: &Cluster, packages: &[Package], repositories: Repositories) -> Self {
         let suggested = system_of(user_agent);
         let mut offers: Vec<_> = [System::Windows, System::Macos, System::Linux]
             .into_iter()
@@ -42,7 +51,9 @@ impl Page {
             .filter(|offer| offer.is_suggested || offer.command.is_some())
             .collect();
         offers.sort_by_key(|offer| !offer.is_suggested);
-        Self { is_phone: suggested.is_none(), offers }
+        // Package managers would reject the certificate.
+        let repositories = if cluster.pin.is_some() { Repositories::default() } else { repositories };
+        Self { is_phone: suggested.is_none(), offers, host: cluster.host.clone(), repositories }
     }
 }
 
@@ -121,7 +132,8 @@ mod tests {
             script_url: "https://a.example/i.sh".to_owned(),
         };
         let package = |ending| Package::parse(&format!("selvedge_1.0.0_{ending}")).unwrap();
-        Page::new(user_agent, &cluster, &endings.iter().map(package).collect::<Vec<_>>())
+        let repositories = Repositories { has_apt: true, has_dnf: false };
+        Page::new(user_agent, &cluster, &endings.iter().map(package).collect::<Vec<_>>(), repositories)
     }
 
     #[test]
@@ -133,7 +145,7 @@ mod tests {
             let links: Vec<_> = html.split("href=\"/download/selvedge_1.0.0_").skip(1).collect();
             assert_eq!(links.len(), ALL.len());
             assert!(links[0].starts_with(ending), "{user_agent}: {html}");
-            assert_eq!(html.matches("<details>").count(), 2);
+            assert_eq!(html.matches("<details>").count(), 3, "two other systems, and apt");
             assert!(html.contains("only under Wine 8") && html.contains("only compiled and linked"));
         }
     }
@@ -150,6 +162,13 @@ mod tests {
         ] {
             assert!(page(user_agent, pin, &ALL).render().unwrap().contains(&format!(">{line}</pre>")), "{line}");
         }
+    }
+
+    #[test]
+    fn a_repository_is_shown_if_it_exists_and_the_certificate_is_trusted() {
+        let html = page(LINUX, None, &ALL).render().unwrap();
+        assert!(html.contains("selvedge.asc] https://a.example/download /") && !html.contains("dnf"), "{html}");
+        assert!(!page(LINUX, Some("ab"), &ALL).render().unwrap().contains("signed-by"));
     }
 
     #[test]
