@@ -28,6 +28,8 @@ ONLY_REFUSED = {
     "POST /cluster/transfer", "POST /directories/test", "POST /release", "POST /requests",
     # These need a CA that only the CLI can create.
     "POST /ca/renew", "POST /ca/rotate", "POST /ca/finish", "POST /ca/rollback",
+    # These need a signed release.
+    "POST /updates/start", "POST /updates/resume",
 }
 
 urllib3.disable_warnings()
@@ -47,6 +49,9 @@ def send(case):
     name = name_of(case.operation)
     if name == "POST /apply":
         case.body = {**(case.body if isinstance(case.body, dict) else {}), "dry_run": True}
+    if name == "POST /updates/start" and isinstance(case.body, dict):
+        # The broker would connect to a random host.
+        case.body.pop("source", None)
     if case.query and "follow" in case.query:
         case.query["follow"] = "false"
     for attempts_left in reversed(range(5)):
@@ -155,6 +160,10 @@ def succeed():
     call("POST /backups/create", {})
     call("GET /backups")
     call("GET /backups/status")
+    call("POST /updates/settings", {"group": "connectors", "window": "sat 02:00-04:00", "canary_count": 1})
+    call("GET /updates")
+    call("POST /updates/pause", {})
+    call("POST /updates/off", {})
     call("GET /ca/csr")
     call("POST /ca/import", {"remove": True})
     call("GET /ca/export")

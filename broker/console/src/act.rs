@@ -11,6 +11,7 @@ use selvedge_api::cluster::Drain;
 use selvedge_api::machines::{Deletion, ReadmissionAnswer, ReleaseAsked, Revoke};
 use selvedge_api::people::{GroupRole, Which, WhichLocalUser};
 use selvedge_api::sessions::Cut;
+use selvedge_api::updates::{ResumeRollouts, WhichRollouts};
 use selvedge_broker_web::ask::{ANSWER_TIMEOUT, Refused};
 use selvedge_domain::rows::EnrolKind;
 use serde::de::IgnoredAny;
@@ -89,6 +90,16 @@ pub(super) async fn act(visitor: Visitor, Form(sent): Form<Sent>) -> Response {
         "roll-back-rotation" => {
             change(&visitor, "POST", "/api/v1/ca/rollback", &EndRotation { fingerprint: subject, force: false }).await
         }
+        "pause-update" => change(&visitor, "POST", "/api/v1/updates/pause", &rollouts(subject)).await,
+        "resume-update" => change(&visitor, "POST", "/api/v1/updates/resume", &rollouts(subject)).await,
+        "stop-update" => change(&visitor, "POST", "/api/v1/updates/off", &rollouts(subject)).await,
+        "skip-update" => match subject.split_once(' ') {
+            Some((machine, group)) => {
+                let body = ResumeRollouts { groups: vec![group.to_owned()], skip: vec![machine.to_owned()] };
+                change(&visitor, "POST", "/api/v1/updates/resume", &body).await
+            }
+            None => return stopped(StatusCode::BAD_REQUEST, "Invalid request", "Go back and try again."),
+        },
         "remove-role" => {
             change(&visitor, "POST", "/api/v1/groups/role", &GroupRole { group: subject, role: None }).await
         }
@@ -116,6 +127,11 @@ pub(super) async fn act(visitor: Visitor, Form(sent): Form<Sent>) -> Response {
 /// Returns true if this can be a part of a path.
 pub(super) fn is_id(text: &str) -> bool {
     !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
+}
+
+/// An empty name stands for all update groups.
+fn rollouts(group: String) -> WhichRollouts {
+    WhichRollouts { groups: if group.is_empty() { Vec::new() } else { vec![group] } }
 }
 
 async fn change(visitor: &Visitor, method: &str, path: &str, body: &impl Serialize) -> Result<(), Refused> {

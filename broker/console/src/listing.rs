@@ -71,3 +71,8 @@ pub(super) fn page(mut frame: Frame, search: Option<Search>, mut tables: Vec<Tab
     }
     show(StatusCode::OK, &Page { frame, find, tables })
 }
+
+/// Shows tables whose rows the admin API has already searched.
+pub(super) fn prefiltered(frame: Frame, find: String, tables: Vec<Table>) -> Response {
+    show(StatusCode::OK, &Page { frame, find: Some(find), tables })
+}

@@ -5,6 +5,7 @@ use axum::http::StatusCode;
 use selvedge_api::agents::AgentList;
 use selvedge_api::machines::WorkloadList;
 use selvedge_api::people::{GroupList, UserList};
+use selvedge_api::updates::UpdateStatus;
 use selvedge_broker_web::ask::{Ask, Refused};
 use selvedge_domain::spec::Kind;
 use serde::{Deserialize, Serialize};
@@ -12,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::frame::link;
 use crate::input::Query;
 use crate::objects::of_kind;
+use crate::updates::SUMMARY_ROUTE;
 use crate::visitor::Visitor;
 
 const SUGGESTED_MAX: usize = 20;
@@ -38,6 +40,9 @@ pub(crate) enum Source {
     TimeZones,
     /// Including those without an identity provider.
     Directories,
+    Releases,
+    UpdateGroups,
+    UpdateMachines,
     #[serde(untagged)]
     Objects(Kind),
 }
@@ -98,6 +103,19 @@ impl Source {
             Self::Directories => {
                 let found: selvedge_api::access::DirectoryList = ask.own("/api/v1/directories").await?;
                 found.directories.into_iter().map(|it| it.name).collect()
+            }
+            Self::Releases => {
+                let found: UpdateStatus = ask.own(SUMMARY_ROUTE).await?;
+                found.releases.into_iter().filter(|it| it.error.is_none()).map(|it| it.version).collect()
+            }
+            Self::UpdateGroups => {
+                let found: UpdateStatus = ask.own(SUMMARY_ROUTE).await?;
+                found.groups.into_iter().map(|it| it.name).collect()
+            }
+            Self::UpdateMachines => {
+                let found: UpdateStatus =
+                    ask.own(&link("/api/v1/updates", &[("find", typed), ("limit", "100")])).await?;
+                found.machines.into_iter().map(|it| it.name).collect()
             }
             Self::Facts => FACTS.map(str::to_owned).into(),
             Self::TimeZones => jiff::tz::db().available().map(|name| name.to_string()).collect(),

@@ -4,7 +4,7 @@ use selvedge_domain::Permission::{self, Enrol, Manage, Own};
 use selvedge_domain::spec::Kind;
 
 use crate::form::Input::{Choice, Flag, Name, Names, Text, Whole, Words};
-use crate::form::Source::{Groups, ModeSubjects, Objects, Users};
+use crate::form::Source::{Groups, ModeSubjects, Objects, Releases, UpdateGroups, UpdateMachines, Users};
 use crate::form::{Field, Layout, optional, required, section};
 
 pub(super) struct Task {
@@ -37,7 +37,52 @@ const fn machine(name: &'static str, title: &'static str, section: &'static str,
     }
 }
 
-pub(super) static ALL: [Task; 16] = [
+pub(super) static ALL: [Task; 18] = [
+    Task {
+        name: "update",
+        title: "Start an update",
+        button: "Start update",
+        section: crate::updates::PATH,
+        permission: Manage,
+        command: "selvedge update start VERSION",
+        layout: &[section(
+            "",
+            &[
+                required("version", "Version", Name(Releases), "Machines restart, and cannot be downgraded from here"),
+                optional("groups", "Update groups", Names(UpdateGroups), "Default: the brokers, then all other groups"),
+                optional(
+                    "source",
+                    "Release URL",
+                    Text,
+                    "The folder with the release's files, unless a broker has them. Default: the previous URL",
+                ),
+                optional("without_backup", "Update brokers without a backup", Flag, ""),
+            ],
+        )],
+    },
+    Task {
+        name: "update-settings",
+        title: "Set a window and canaries",
+        button: "Save",
+        section: crate::updates::PATH,
+        permission: Manage,
+        command: "selvedge update set GROUP --window WINDOW --canary MACHINE",
+        layout: &[section(
+            "",
+            &[
+                required("group", "Update group", Name(UpdateGroups), ""),
+                optional(
+                    "window",
+                    "Window",
+                    Text,
+                    "When updates may start, such as sat,sun 02:00-04:00 Europe/Berlin. Default: any time",
+                ),
+                optional("canaries", "Canaries", Names(UpdateMachines), "Machines that update first, one per box"),
+                optional("canary_count", "Number of canaries", Whole, "Instead of names: the cluster chooses them"),
+                required("soak_s", "Soak time", Whole, "How long canaries must stay healthy: seconds, or 30m or 12h"),
+            ],
+        )],
+    },
     Task {
         name: "publish",
         title: "Publish a web application",

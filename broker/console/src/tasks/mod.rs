@@ -11,6 +11,7 @@ use selvedge_api::agents::NewMode;
 use selvedge_api::end_dates::{EndDateSet, NEVER, NewEndDate};
 use selvedge_api::invitations::is_list;
 use selvedge_api::people::{GroupList, GroupRole, Invited, NewUser, Regrouped, UserGroups, UserRename, UserReset};
+use selvedge_api::updates::{NewRollout, UpdateSettings};
 use selvedge_broker_web::ask::Refused;
 use selvedge_domain::spec::Kind;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -131,6 +132,14 @@ impl Request {
                 ShownOnce { notes, ..ShownOnce::new(self.frame("Groups updated"), Vec::new()) }
             }
             "mode" => return self.change("agents/mode", &self.parse::<NewMode>()?).await,
+            "update" => return self.change("updates/start", &self.parse::<NewRollout>()?).await,
+            "update-settings" => {
+                let mut settings: UpdateSettings = self.parse()?;
+                // The form shows the current values, so an empty field removes its setting.
+                settings.window.get_or_insert_default();
+                settings.canaries.get_or_insert_default();
+                return self.change("updates/settings", &settings).await;
+            }
             "role" => {
                 let RoleAssignment { group, role, user } = self.parse()?;
                 if let Some(user) = user {
