@@ -13,8 +13,10 @@ pub mod printable;
 mod row;
 mod sha256;
 pub mod target;
+mod version;
 
 pub use backoff::Backoff;
 pub use place::Place;
 pub use row::{JournalRow, RowChange};
 pub use sha256::sha256;
+pub use version::version;
