@@ -89,9 +89,7 @@ spread:
   nodes: preferred
   zones: preferred
 affinity: {}
-nodeSelector:
-  # The arm64 image has no broker.
-  kubernetes.io/arch: amd64
+nodeSelector: {}
 tolerations: []
 priorityClassName: ""
 podLabels: {}

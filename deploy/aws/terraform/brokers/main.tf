@@ -78,7 +78,7 @@ data "aws_ssm_parameter" "image" {
   for_each = local.regions
 
   region = each.value
-  name   = "/aws/service/ami-amazon-linux-latest/al2023-ami-kernel-default-x86_64"
+  name   = "/aws/service/ami-amazon-linux-latest/al2023-ami-kernel-default-${var.architecture == "arm64" ? "arm64" : "x86_64"}"
 }
 
 module "boot" {
@@ -106,7 +106,7 @@ resource "aws_instance" "this" {
 
   region               = each.value
   ami                  = data.aws_ssm_parameter.image[each.key].insecure_value
-  instance_type        = var.brokers[each.key].instance_type
+  instance_type        = coalesce(var.brokers[each.key].instance_type, var.architecture == "arm64" ? "m6g.large" : "m6i.large")
   iam_instance_profile = aws_iam_instance_profile.this[each.key].name
   user_data_base64     = base64encode(module.boot[each.key].script)
   tags                 = { Name = "selvedge-${each.key}" }

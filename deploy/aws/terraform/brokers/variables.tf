@@ -17,7 +17,7 @@ variable "brokers" {
   description = "The brokers by name, usually three in three regions"
   type = map(object({
     availability_zone = string
-    instance_type     = optional(string, "m6i.large")
+    instance_type     = optional(string)
     disk_gib          = optional(number, 100)
   }))
 
@@ -51,8 +51,19 @@ variable "acme_directory" {
   default     = "https://acme-v02.api.letsencrypt.org/directory"
 }
 
+variable "architecture" {
+  description = "amd64 or arm64, with m6i.large or m6g.large as the default instance type. Existing instances cannot change it"
+  type        = string
+  default     = "amd64"
+
+  validation {
+    condition     = contains(["amd64", "arm64"], var.architecture)
+    error_message = "Must be amd64 or arm64."
+  }
+}
+
 variable "binary_url" {
-  description = "HTTPS URL of the selvedge binary for x86-64"
+  description = "HTTPS URL of the selvedge binary for that architecture"
   type        = string
 }
 
