@@ -4,6 +4,30 @@
 SOURCE_DATE_EPOCH="${SOURCE_DATE_EPOCH:-$(git -C "${root:?}" log -1 --format=%ct 2>/dev/null || date +%s)}"
 export SOURCE_DATE_EPOCH
 
+stop() {
+  echo "${0##*/}: $*" >&2
+  exit 1
+}
+
+# As in types/src/version.rs.
+version_marker=selvedge-version= version_bytes_max=64
+
+# Only forms of semantic versions that dpkg and rpm put in the same order.
+check_version() {
+  local number='(0|[1-9][0-9]*)'
+  [[ $1 =~ ^$number\.$number\.$number(-[a-z]+\.$number)?$ && ${#1} -le $version_bytes_max ]] ||
+    stop "\`$1\` is not a version such as 1.2.0 or 1.2.0-rc.1"
+}
+
+# stamp_version PROGRAM VERSION: overwrites the version that the program reports. Fails unless it has exactly one.
+stamp_version() {
+  local offset
+  offset="$(LC_ALL=C grep --text --byte-offset --only-matching --fixed-strings "$version_marker" "$1" | cut -d : -f 1)"
+  [[ $offset =~ ^[0-9]+$ ]] || return 1
+  printf %s "$2" | dd of="$1" bs=$version_bytes_max seek=$((offset + ${#version_marker})) iflag=fullblock oflag=seek_bytes \
+    conv=notrunc,sync status=none
+}
+
 # list_crates PACKAGE TRIPLE [OPTION...]: lines of `NAME vVERSION|LICENCE`, for the crates of others that are linked.
 list_crates() {
   "$root/scripts/cargo" tree --locked --package "$1" --target "$2" "${@:3}" --edges normal,no-proc-macro \

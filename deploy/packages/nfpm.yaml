@@ -27,12 +27,13 @@ scripts:
   preremove: before-removal.sh
 overrides:
   deb:
-    depends: [libc6 (>= 2.34)]
+    depends: [libc6 (>= 2.28)]
     recommends: [ca-certificates]
   rpm:
-    depends: [libc.so.6(GLIBC_2.34)(64bit)]
+    depends: [libc.so.6(GLIBC_2.28)(64bit)]
     recommends: [ca-certificates]
 deb:
-  compression: zstd
+  # Debian 11's dpkg cannot read zstd.
+  compression: gzip
 rpm:
   compression: zstd

@@ -8,7 +8,7 @@ cd "$WORK/install"
 start_network
 start_authority
 for name in "${!addresses[@]}"; do boot "$name"; done
-cp "$PACKAGES"/* access/root/home/admin/
+cp -r "$PACKAGES"/* access/root/home/admin/
 # The application is on a network that only the office has.
 ip link add apps type veth peer name eth1 netns office
 ip address add 10.20.0.10/24 dev apps
