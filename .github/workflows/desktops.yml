@@ -1,4 +1,4 @@
-# Builds the client on Linux, as a release does, then installs it on real systems and runs its self-test.
+# Builds the client on Linux, as a release does, then installs, tests, upgrades and removes it on real systems.
 name: desktops
 
 on:
@@ -39,6 +39,8 @@ jobs:
           if [[ $SYSTEM == windows ]]; then
             WINTUN="$(scripts/desktop-wintun)"
             WINTUN="$WINTUN" scripts/desktop-msi "$program" packages/selvedge-client.msi
+            # Each package has its own product code, so Windows treats this one as an upgrade.
+            WINTUN="$WINTUN" scripts/desktop-msi "$program" packages/upgrade.msi
           else
             scripts/desktop-archive packages "${SYSTEM#macos-}" "$program"
           fi
@@ -48,33 +50,40 @@ jobs:
           path: packages/
           if-no-files-found: error
 
+  cluster:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    permissions:
+      contents: read
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Build the broker for WSL
+        run: |
+          rustup default "$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)"
+          scripts/bootstrap
+          cp "$(scripts/dist-build amd64)" e2e/tests/desktops/
+      - uses: actions/upload-artifact@v4
+        with:
+          name: windows-test
+          path: e2e/tests/desktops/
+
   windows:
-    needs: build
+    needs: [build, cluster]
     runs-on: windows-2025
-    timeout-minutes: 20
-    env:
-      PROGRAM: C:\Program Files\Selvedge\selvedge-client.exe
+    timeout-minutes: 30
     steps:
       - uses: actions/download-artifact@v4
         with:
-          name: windows
-      - name: Install
-        id: install
-        run: |
-          $msiexec = Start-Process msiexec -Wait -PassThru -ArgumentList '/i selvedge-client.msi /qn /l*v install.log CLUSTER=cluster.invalid'
-          if ($msiexec.ExitCode) { Get-Content install.log; throw "msiexec failed with $($msiexec.ExitCode)" }
-          if ((Get-ItemPropertyValue HKLM:\Software\Selvedge Cluster) -ne 'cluster.invalid') { throw 'the cluster was not stored' }
-          if ([Environment]::GetEnvironmentVariable('PATH', 'Machine') -notlike '*\Selvedge*') { throw 'PATH was not changed' }
-      - name: Self-test
-        run: '& $env:PROGRAM selftest --all'
-      - name: Remove
-        if: ${{ !cancelled() && steps.install.outcome == 'success' }}
-        run: |
-          $msiexec = Start-Process msiexec -Wait -PassThru -ArgumentList '/x selvedge-client.msi /qn /l*v remove.log'
-          if ($msiexec.ExitCode) { Get-Content remove.log; throw "msiexec failed with $($msiexec.ExitCode)" }
-          if (Test-Path $env:PROGRAM) { throw 'the program was not removed' }
-          if ([Environment]::GetEnvironmentVariable('PATH', 'Machine') -like '*\Selvedge*') { throw 'PATH was not restored' }
+          pattern: windows*
+          merge-multiple: true
+      - run: ./windows.ps1
+      - name: Show the logs
+        if: ${{ failure() }}
+        run: Get-Content *.log, C:\ProgramData\Selvedge\client\client.log -ErrorAction Continue
 
+  # There is no broker for macOS, so the service only waits for a sign-in. The self-test resolves a private name.
   macos:
     needs: build
     runs-on: ${{ matrix.runner }}
@@ -100,9 +109,25 @@ jobs:
           # The user's page would compete with the self-test for the proxy setting.
           launchctl bootout "gui/$(id -u)/selvedge.page" || true
           sudo selvedge-client selftest --all
+      - name: Install the service, and upgrade
+        timeout-minutes: 3
+        run: |
+          service_pid() { sudo launchctl print system/selvedge.client | awk '$1 == "pid" { print $3 }'; }
+          wait_for_service() {
+            until python3 -c 'import socket; socket.socket(socket.AF_UNIX).connect("/var/run/selvedge-client.sock")'; do sleep 1; done
+          }
+          sudo sh install.sh --service
+          wait_for_service
+          before="$(service_pid)"
+          sudo sh install.sh
+          while [[ $(service_pid) == "$before" ]]; do sleep 1; done
+          wait_for_service
+          test "$(plutil -extract Cluster raw /Library/Preferences/selvedge.client.plist)" = cluster.invalid
       - name: Remove
         if: ${{ !cancelled() && steps.install.outcome == 'success' }}
         run: |
           sudo sh /Library/Selvedge/uninstall.sh
           test ! -e /Library/Selvedge
+          test ! -e /Library/LaunchDaemons/selvedge.client.plist
+          test -z "$(compgen -G '/etc/resolver/selvedge.*')"
           test ! -L /usr/local/bin/selvedge-client

@@ -18,7 +18,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::ClientConfig;
 pub use selvedge_proto::control::StepUp;
 use selvedge_proto::https;
 use selvedge_proto::identity::{Anchors, Pin, sha256};
@@ -139,10 +139,7 @@ fn retry_after(status: u16, body: &[u8]) -> Option<Duration> {
 
 /// TLS that trusts the certification authorities of this machine.
 pub(crate) fn trusted() -> Result<ClientConfig, Error> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    let config = ClientConfig::builder_with_provider(tls::provider().clone()).with_safe_default_protocol_versions();
-    let mut config = config.map_err(tls::Error::from)?.with_root_certificates(roots).with_no_client_auth();
+    let mut config = crate::os::trust::client_config().map_err(tls::Error::from)?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(config)
 }

@@ -42,6 +42,12 @@ pub(crate) enum Signal {
     Hangup,
 }
 
+/// Lets connections to brokers use the proxy in the machine's settings. Linux has only the environment.
+pub(crate) fn follow_proxy_settings() {
+    #[cfg(not(target_os = "linux"))]
+    selvedge_proto::outbound::use_system_proxy(desktop::proxy_for);
+}
+
 /// Starts a program with one argument, and does not wait for it.
 pub(crate) fn start_quietly(program: &str, argument: &str) -> io::Result<()> {
     let quiet = Stdio::null;

@@ -32,6 +32,7 @@ pub fn main<A: clap::FromArgMatches>(
         return code;
     }
     crate::os::raise_open_files();
+    crate::os::follow_proxy_settings();
     selvedge_proto::tls::install_provider();
     // The usual exit codes of failures could be those of the command that `run` runs.
     let failed = |code| if is_run(command(), words) { ExitCode::from(crate::run::FAILED) } else { code };

@@ -15,6 +15,7 @@ use super::claims::{Claims, Table};
 use super::machine::{Domains, Machine};
 use super::peers::{Hosts, Peers};
 use super::pool::Pool;
+use super::resolver_check::{self, ResolverCheck};
 use super::routes::{Lifelines, Routes};
 use super::{OWN_V6, Options, Setup, Shared};
 use crate::{Error, Report, Status};
@@ -88,6 +89,7 @@ pub(super) async fn keep<M: Machine>(
     let mut probe_at = Instant::now();
     let mut lifelines = Lifelines::default();
     let mut hosts = Hosts::default();
+    let mut check = ResolverCheck::default();
     let mut has_worked = false;
     let outcome = loop {
         let learning = async {
@@ -101,7 +103,7 @@ pub(super) async fn keep<M: Machine>(
                     wanted.obstacle = shared.probe::<M>(&keeper.options, wanted.obstacle.is_some()).await?;
                     probe_at = Instant::now() + PROBE_INTERVAL;
                 }
-                wanted.domains = Some(shared.domains(status, keeper.options.all_names));
+                wanted.domains = Some(shared.domains::<M>(status, keeper.options.all_names));
                 if !keeper.peers.is_empty() && !wanted.is_offline {
                     hosts.refresh(&shared.client).await;
                 }
@@ -138,6 +140,9 @@ pub(super) async fn keep<M: Machine>(
             setup.resolver = None;
         }
         has_worked |= setup.resolver.is_some() || setup.trusted;
+        if M::NEEDS_RESOLVER_CHECK {
+            check.amend(&mut setup, resolver_check::probe);
+        }
         shared.announce(setup);
         stop.run_until_cancelled(sleep(if keeper.wanted.domains.is_some() { INTERVAL } else { INTERVAL / 5 })).await;
     };
@@ -293,7 +298,7 @@ impl Shared {
         all
     }
 
-    fn domains(&self, status: &Status, all_names: bool) -> Domains {
+    fn domains<M: Machine>(&self, status: &Status, all_names: bool) -> Domains {
         let mut all: Vec<String> = all_names.then(String::new).into_iter().chain(self.zones(status)).collect();
         all.extend(status.wildcards.iter().chain(&status.names).cloned());
         // Azure's public `db.database.windows.net` is an alias of `db.privatelink.database.windows.net`.
@@ -301,6 +306,9 @@ impl Shared {
             all.iter().filter_map(|name| Some(name.split_once("privatelink.")?.1.to_owned())).collect();
         all.extend(public);
         all.extend(selvedge_session::dns::reverse_zones(&self.routed.load()));
+        if M::NEEDS_RESOLVER_CHECK {
+            all.insert(0, resolver_check::ZONE.to_owned());
+        }
         Domains { all, search: status.search.clone() }
     }
 

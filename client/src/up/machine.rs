@@ -19,6 +19,8 @@ pub(crate) trait Machine: Default + Send + 'static {
     const MTU: u16;
     /// How long a new address of the device may take to become usable.
     const SETTLE: std::time::Duration;
+    /// The system can accept the settings of [`Machine::redirect`] and still ignore them.
+    const NEEDS_RESOLVER_CHECK: bool = false;
 
     /// The part of the machine that belongs to a profile.
     ///

@@ -23,6 +23,7 @@ mod packet;
 mod peers;
 mod pipe;
 mod pool;
+mod resolver_check;
 pub(crate) mod routes;
 mod stack;
 mod tcp;
@@ -334,6 +335,9 @@ impl Shared {
         let question = Question::parse(question, is_stream)?;
         if question.name == PROBE.0 {
             return Some(question.refusal(PROBE.1));
+        }
+        if selvedge_types::name::is_in_zone(&question.name, resolver_check::ZONE) {
+            return Some(question.only(resolver_check::ADDRESS));
         }
         if self.has_peers() && self.claims.load().is_lifeline(&question.name) {
             let public = self.network.load().servers_for(&question.name);

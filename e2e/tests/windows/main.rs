@@ -54,6 +54,16 @@ fn commands_share_a_running_client_and_take_over_after_it_was_killed() {
 }
 
 #[test]
+fn windows_refuses_the_clusters_own_certificate_without_a_fingerprint() {
+    let shop = Shop::prepare(1);
+    let web = shop.deployment.brokers[0].web.to_string();
+    let mut login = client(&["login", &web, "--code", "--state", &format!(r"{HOME}\untrusted")]);
+    login.env_remove("SSL_CERT_FILE").env_remove("SSL_CERT_DIR");
+    let refusal = exits(login, 2);
+    assert!(refusal.contains("does not trust the certificate"), "{refusal}");
+}
+
+#[test]
 fn ctrl_c_ends_a_client_in_order() {
     let mut shop = Shop::open(1);
     let laptop = Laptop::enrol(&shop.deployment, "interrupted");

@@ -42,8 +42,10 @@ fn a_user_signs_in_to_what_the_installer_has_set_up_and_its_removal_leaves_only_
     assert_eq!(settings(), before);
     drop(setting);
 
-    // The installed package again, which keeps the cluster.
+    // The installed package again, which keeps the other settings.
+    ok(program("msiexec.exe", &["/i", MSI, "/qn", "PROXY=none"]));
     ok(program("msiexec.exe", &["/i", MSI, "/qn", "SERVICE=1"]));
+    assert!(ok(program("reg.exe", &["query", r"HKLM\Software\Selvedge", "/v", "Proxy"])).contains("none"));
     let page = Page::start(&mut shop, "guest", &[]);
     wait("the service", || page.ask("GET", "").contains("All users of this machine"));
     page.sign_in(&mut ann);

@@ -1,4 +1,4 @@
-//! `proxy --system`.
+//! `proxy --system`, and the proxy for the client's own connections.
 
 use std::fs;
 use std::sync::Mutex;
@@ -61,6 +61,33 @@ fn the_setting_is_restored_however_the_proxy_ends_and_that_of_others_stays() {
     set_url(&whole_url);
     ok(client(&["restore"]));
     assert_eq!(settings(), without_value, "without a journal");
+}
+
+#[test]
+fn the_client_falls_back_to_the_managed_proxy_or_else_that_of_the_system() {
+    const POLICY: &str = r"HKLM\Software\Policies\Selvedge";
+    let _setting = SETTING.lock();
+    let [broker, of_system, managed] = free_ports();
+    // This spelling of a loopback address is not exempt from proxies.
+    let cluster = format!("[::ffff:{}]:{}", broker.ip(), broker.port());
+    let failure_with = |setting: &str| {
+        ok(program("reg.exe", &["add", POLICY, "/v", "Proxy", "/d", setting, "/f"]));
+        exits(client(&["login", &cluster, "--code", "--state", &format!(r"{HOME}\proxied")]), 2)
+    };
+    // Version, counter, flags for a proxy server, its address after the length, no exceptions and no PAC file.
+    let server = of_system.to_string();
+    let header = [0x46, 0, 3, server.len() as u32].map(u32::to_le_bytes).concat();
+    let value: String =
+        header.iter().chain(server.as_bytes()).chain(&[0; 8]).map(|byte| format!("{byte:02x}")).collect();
+    let key = format!(r"{KEY}\Connections");
+    ok(program("reg.exe", &["add", &key, "/v", "DefaultConnectionSettings", "/t", "REG_BINARY", "/d", &value, "/f"]));
+
+    assert!(failure_with("system").contains(&format!("through proxy {of_system}")));
+    assert!(failure_with(&format!("http://{managed}")).contains(&format!("through proxy {managed}")));
+    assert!(!failure_with("none").contains("through proxy"));
+    for key in [POLICY, &key] {
+        ok(program("reg.exe", &["delete", key, "/f"]));
+    }
 }
 
 pub fn settings() -> String {

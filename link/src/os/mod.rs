@@ -16,6 +16,7 @@ pub mod resolv_conf;
 pub mod sock_diag;
 #[cfg(target_os = "linux")]
 pub(crate) mod systemd;
+pub(crate) mod trust;
 #[cfg(windows)]
 mod windows;
 

@@ -25,3 +25,15 @@ pub use files::{
     Exposure, RawSocket, create_private_dir, create_private_file, exposure, open_lock_file, raw_socket, sync_dir,
 };
 pub use probes::{congestion_controls, is_unreachable, quiet_for, use_bbr};
+
+/// Returns true if this process may need the user's permission to reach the local network, as on macOS 15 unless it is root.
+pub(crate) fn needs_local_network_permission() -> bool {
+    #[cfg(target_os = "macos")]
+    {
+        !rustix::process::geteuid().is_root()
+    }
+    #[cfg(not(target_os = "macos"))]
+    {
+        false
+    }
+}

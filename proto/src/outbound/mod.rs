@@ -1,11 +1,11 @@
-//! Finds a way out of a network: directly, through the HTTP proxy that the environment names, or as a WebSocket where TLS is
-//! inspected.
+//! Finds a way out of a network: directly, through an HTTP proxy, or as a WebSocket where TLS is inspected.
 //!
 //! **Invariant:** every way carries the same bytes, so whom the caller's TLS trusts does not depend on it.
 
 mod bridge;
 mod proxy;
 pub mod race;
+mod system;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -13,6 +13,7 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
+use futures::FutureExt as _;
 use futures::future::{Either, select};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -21,6 +22,7 @@ use tokio::time::timeout;
 
 pub use bridge::Bridge;
 pub use proxy::{Proxy, VARIABLES};
+pub use system::{ProxyLookup, use_system_proxy};
 
 use crate::cause::describe;
 use crate::congestion;
@@ -170,8 +172,14 @@ pub async fn connect<T, F: Future<Output = io::Result<T>>>(
             _ => failure,
         })
     };
-    let Some(proxy) = Proxy::of(target.address) else { return without_proxy.await };
-    let with_proxy = Box::pin(through(&proxy, target, handshake));
+    if Proxy::of(target.address).is_none() && system::SETTINGS.get().is_none() {
+        return without_proxy.await;
+    }
+    let with_proxy = Box::pin(async {
+        let Some(proxy) = Proxy::find(target.address).boxed().await else { return Err(None) };
+        let outcome = through(&proxy, target, handshake).await;
+        outcome.map_err(|failure| Some((proxy, failure)))
+    });
     let mut without_proxy = pin!(without_proxy);
     let (directly, proxied) = match timeout(HEAD_START, &mut without_proxy).await {
         Ok(Ok(connected)) => return Ok(connected),
@@ -186,6 +194,7 @@ pub async fn connect<T, F: Future<Output = io::Result<T>>>(
         },
     };
     proxied.map_err(|proxied| {
+        let Some((proxy, proxied)) = proxied else { return directly };
         let directly = directly.into_error();
         let both = |kind, source: io::Error| {
             let text = format!("directly: {}; through {proxy}: {}", describe(&directly), describe(&source));

@@ -13,6 +13,8 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
+use super::system::SETTINGS;
+
 /// The variables that name a proxy, and those that exempt hosts from it.
 pub const VARIABLES: [&str; 6] = ["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy", "NO_PROXY", "no_proxy"];
 
@@ -36,6 +38,30 @@ impl Proxy {
     /// The proxy for `host:port`; none for this machine itself.
     pub fn of(address: &str) -> Option<Self> {
         Self::by(&ENVIRONMENT, address).filter(|proxy| !proxy.is_own())
+    }
+
+    /// Like [`Proxy::of`], or else the proxy that was last found in the machine's settings.
+    pub fn known(address: &str) -> Option<Self> {
+        Self::of(address).or_else(|| SETTINGS.get()?.known(address).filter(|proxy| !proxy.is_own()))
+    }
+
+    /// Like [`Proxy::known`], but reads the machine's settings again if needed.
+    pub(super) async fn find(address: &str) -> Option<Self> {
+        let is_remote = address.rsplit_once(':').is_some_and(|(host, _)| !is_loopback(host));
+        if let Some(settings) = SETTINGS.get().filter(|_| is_remote && Self::of(address).is_none()) {
+            settings.refresh(address).await;
+        }
+        Self::known(address)
+    }
+
+    /// The proxy at `url`, unless `NO_PROXY` exempts `address`.
+    pub(super) fn from_setting(url: &str, address: &str) -> Option<Self> {
+        if Self::by(&Matcher::builder().https(url).build(), address).is_none() {
+            // Not quoted: it may contain a password.
+            tracing::warn!("ignoring the proxy in this machine's settings: expected `http://HOST:PORT`");
+        }
+        let exempt = std::env::var("NO_PROXY").or_else(|_| std::env::var("no_proxy")).unwrap_or_default();
+        Self::by(&Matcher::builder().https(url).no(exempt).build(), address)
     }
 
     /// Keeps this process from dialling through the proxy that it runs itself.

@@ -44,7 +44,8 @@ pub async fn connect_to_any(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
     let attempts: Vec<_> = addresses.iter().copied().enumerate().map(attempt).collect();
     let (winner, stream) = first(attempts).await.map_err(|errors| {
         let error = errors.into_iter().max_by_key(|error| error.kind() == io::ErrorKind::ConnectionRefused);
-        error.unwrap_or_else(|| io::ErrorKind::AddrNotAvailable.into())
+        let error = error.unwrap_or_else(|| io::ErrorKind::AddrNotAvailable.into());
+        if crate::os::needs_local_network_permission() { with_permission_advice(error, &addresses) } else { error }
     })?;
     HISTORY.lock().0.remove(&addresses[winner]);
     if begun.elapsed() >= ATTEMPT_DELAY {
@@ -92,6 +93,20 @@ pub(super) fn demote(address: SocketAddr) {
     HISTORY.lock().demote(address, Instant::now());
 }
 
+/// macOS reports a missing Local Network permission as "No route to host".
+fn with_permission_advice(error: io::Error, addresses: &[SocketAddr]) -> io::Error {
+    let may_be_local = |address: &SocketAddr| match address.ip() {
+        IpAddr::V4(address) => address.is_private() || address.is_link_local(),
+        IpAddr::V6(address) => address.is_unique_local() || address.is_unicast_link_local(),
+    };
+    if error.kind() != io::ErrorKind::HostUnreachable || !addresses.iter().any(may_be_local) {
+        return error;
+    }
+    let advice = "macOS 15 and later may block the local network: allow Selvedge in System Settings > Privacy & \
+                  Security > Local Network, or install the Selvedge service";
+    io::Error::new(error.kind(), format!("{error} ({advice})"))
+}
+
 /// Until when each address is demoted.
 struct History(BTreeMap<SocketAddr, Instant>);
 
@@ -114,6 +129,16 @@ impl History {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_missing_route_to_a_private_address_is_blamed_on_the_local_network_permission() {
+        let is_blamed = |kind: io::ErrorKind, address: &str| {
+            with_permission_advice(kind.into(), &[address.parse().unwrap()]).to_string().contains("Local Network")
+        };
+        assert!(is_blamed(io::ErrorKind::HostUnreachable, "192.168.1.2:443"));
+        assert!(!is_blamed(io::ErrorKind::HostUnreachable, "[2001:db8::1]:443"));
+        assert!(!is_blamed(io::ErrorKind::ConnectionRefused, "192.168.1.2:443"));
+    }
 
     #[test]
     fn families_alternate_and_a_slow_address_is_demoted_for_a_while() {

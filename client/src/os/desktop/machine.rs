@@ -38,6 +38,7 @@ impl Machine for Desktop {
     const MTU: u16 = 9_000;
     // Windows first checks that no other machine has the address.
     const SETTLE: Duration = Duration::from_secs(5);
+    const NEEDS_RESOLVER_CHECK: bool = true;
 
     fn of(profile: &Profile) -> io::Result<Self> {
         let reason =
@@ -46,7 +47,7 @@ impl Machine for Desktop {
     }
 
     fn create_device(name: &str) -> io::Result<tun_rs::AsyncDevice> {
-        system::with_driver(tun_rs::DeviceBuilder::new())?.name(name).mtu(Self::MTU).build_async()
+        system::create_device(name, Self::MTU)
     }
 
     fn devices() -> Vec<String> {

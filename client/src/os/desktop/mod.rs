@@ -57,6 +57,23 @@ pub(crate) fn argument(path: &Path) -> String {
     format!("\"{}\"", path.display())
 }
 
+/// The proxy for the client's own connections to `host:port`: the administrator's choice, or else the system's. Blocks.
+pub(super) fn proxy_for(address: &str) -> Option<String> {
+    let managed = super::managed_setting("Proxy")
+        .inspect_err(|error| tracing::warn!(%error, "cannot read `Proxy` in this machine's settings"))
+        .ok()?;
+    match managed.as_deref().map(str::trim) {
+        Some(word) if word.eq_ignore_ascii_case("none") => None,
+        Some(url) if !url.eq_ignore_ascii_case("system") => Some(url.to_owned()),
+        _ => super::system::proxy_for(address),
+    }
+}
+
+/// The setting whose presence decides which source supplies `name`. A fingerprint is valid only with its own cluster.
+pub(super) fn leading_setting(name: &str) -> &str {
+    if name == "Pin" { "Cluster" } else { name }
+}
+
 /// A service, which runs this program.
 pub(super) struct Job {
     /// `connector` or `client`.

@@ -7,6 +7,7 @@ pub(super) mod service;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::desktop::run::answer;
-use super::pure::{lsof, macos_posture, netstat};
+use super::pure::{lsof, macos_posture, netstat, outbound_proxy};
 
 /// Name of the network device. The system gives out low numbers.
 pub(super) const DEVICE: &str = "utun94";
@@ -104,12 +105,13 @@ pub(crate) fn settings_dir() -> anyhow::Result<PathBuf> {
     Ok(PathBuf::from(home).join("Library/Application Support/Selvedge"))
 }
 
-/// A setting that an administrator has rolled out to this machine. All come from the first file that names a cluster.
+/// A setting that an administrator has rolled out to this machine. A profile overrides the installer.
 pub(crate) fn managed_setting(name: &str) -> io::Result<Option<String>> {
     let read = |file, name| {
         run("/usr/bin/plutil", &["-extract", name, "raw", "-o", "-", file]).ok().filter(|text| !text.trim().is_empty())
     };
-    let file = MANAGED.into_iter().find(|file| std::path::Path::new(file).exists() && read(file, "Cluster").is_some());
+    let leading = super::desktop::leading_setting(name);
+    let file = MANAGED.into_iter().find(|file| std::path::Path::new(file).exists() && read(file, leading).is_some());
     Ok(file.and_then(|file| read(file, name)))
 }
 
@@ -118,9 +120,15 @@ pub(crate) fn has_service() -> bool {
     service::job_path("client").exists()
 }
 
-/// The system has the driver.
-pub(super) fn with_driver(builder: tun_rs::DeviceBuilder) -> io::Result<tun_rs::DeviceBuilder> {
-    Ok(builder)
+/// The system's proxy for `host:port`. PAC files are not evaluated. Blocks.
+pub(super) fn proxy_for(address: &str) -> Option<String> {
+    let settings = run("/usr/sbin/scutil", &["--proxy"])
+        .inspect_err(|error| tracing::warn!(%error, "cannot read the system's proxy settings"));
+    outbound_proxy::of_macos(&settings.ok()?, address)
+}
+
+pub(super) fn create_device(name: &str, mtu: u16) -> io::Result<tun_rs::AsyncDevice> {
+    tun_rs::DeviceBuilder::new().name(name).mtu(mtu).build_async()
 }
 
 /// The name that a network device was created with.
@@ -152,8 +160,17 @@ pub(crate) fn open_url(url: &str) -> io::Result<()> {
 pub(crate) async fn facts() -> BTreeMap<String, String> {
     let asked =
         macos_posture::COMMANDS.map(|words| async move { answer(Command::new(words[0]).args(&words[1..])).await });
-    let outputs = futures::future::join_all(asked).await;
+    let (mut outputs, lock) = tokio::join!(futures::future::join_all(asked), screen_lock());
+    outputs.push(lock);
     macos_posture::facts(std::array::from_fn(|at| outputs[at].as_str()))
+}
+
+async fn screen_lock() -> String {
+    let console_user = std::fs::metadata("/dev/console").ok().map(|console| console.uid());
+    match macos_posture::screen_lock_command(geteuid().as_raw(), console_user) {
+        Some(words) => answer(Command::new(&words[0]).args(&words[1..])).await,
+        None => String::new(),
+    }
 }
 
 /// Raises the limit on open files, which is 256 by default.

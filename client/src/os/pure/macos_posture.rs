@@ -5,16 +5,29 @@
 use std::collections::BTreeMap;
 
 /// The commands whose output [`facts`] takes, in this order.
-pub(crate) const COMMANDS: [&[&str]; 6] = [
+pub(crate) const COMMANDS: [&[&str]; 5] = [
     &["/usr/bin/sw_vers", "-productVersion"],
     &["/usr/bin/uname", "-r"],
     &["/usr/sbin/ioreg", "-rd1", "-c", "IOPlatformExpertDevice"],
     &["/usr/bin/fdesetup", "status"],
     &["/usr/libexec/ApplicationFirewall/socketfilterfw", "--getglobalstate"],
-    &["/usr/sbin/sysadminctl", "-screenLock", "status"],
 ];
 
-/// The facts in the output of [`COMMANDS`]. That of a command which failed is empty.
+/// Lower user IDs belong to the system, which owns the console at the login window.
+const FIRST_USER_ID: u32 = 500;
+
+/// The command that prints the screen lock setting. Root asks as the user at the console; `None` if there is none.
+pub(crate) fn screen_lock_command(own_user: u32, console_user: Option<u32>) -> Option<Vec<String>> {
+    let mut line = "/usr/sbin/sysadminctl -screenLock status".to_owned();
+    if own_user == 0 {
+        let user = console_user.filter(|user| *user >= FIRST_USER_ID)?;
+        // `asuser` enters the user's session, but keeps the user ID.
+        line = format!("/bin/launchctl asuser {user} /usr/bin/sudo -n -u #{user} {line}");
+    }
+    Some(line.split(' ').map(str::to_owned).collect())
+}
+
+/// The facts in the output of [`COMMANDS`] and [`screen_lock_command`]. That of a command which failed is empty.
 pub(crate) fn facts([system, kernel, platform, vault, firewall, lock]: [&str; 6]) -> BTreeMap<String, String> {
     super::known([
         ("os", Some("macos".to_owned())),
@@ -81,6 +94,15 @@ mod tests {
         assert_eq!(serde_json::json!(found), expected);
         for output in ["", "Error: this command requires root access.\n"] {
             assert_eq!(facts([output; 6]).into_keys().collect::<Vec<_>>(), ["os"]);
+        }
+    }
+
+    #[test]
+    fn root_reports_the_screen_lock_of_the_console_user_and_never_its_own() {
+        assert!(screen_lock_command(0, Some(501)).unwrap().join(" ").contains("-u #501 /usr/sbin/sysadminctl"));
+        assert_eq!(screen_lock_command(502, Some(501)).unwrap()[0], "/usr/sbin/sysadminctl");
+        for console_user in [None, Some(0), Some(88)] {
+            assert_eq!(screen_lock_command(0, console_user), None);
         }
     }
 

@@ -5,6 +5,7 @@ pub(super) mod lsof;
 pub(super) mod macos_posture;
 pub(super) mod netstat;
 pub(super) mod networksetup;
+pub(super) mod outbound_proxy;
 pub(super) mod proxy_plan;
 pub(super) mod resolver_files;
 pub(super) mod resolver_plan;

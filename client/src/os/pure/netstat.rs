@@ -32,9 +32,27 @@ pub(crate) fn sockets(output: &str) -> Vec<Socket> {
     output.lines().filter_map(socket).collect()
 }
 
+/// Windows: returns true if a process started after the socket that has its ID. A socket that was passed to another
+/// process keeps the ID of its creator.
+///
+/// **Units** 100 ns of the wall clock. Wine reports zero for sockets.
+pub(crate) fn is_id_reused(socket_created: i64, process_started: i64, now: i64) -> bool {
+    /// The time of a socket can lag by one timer interrupt.
+    const RESOLUTION: i64 = 160_000;
+    // A start in the future means that the clock was set back.
+    socket_created != 0 && (socket_created.saturating_add(RESOLUTION)..=now).contains(&process_started)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_process_that_is_younger_than_a_socket_does_not_own_it() {
+        const SECOND: i64 = 10_000_000;
+        let is_reused = |started_s: i64| is_id_reused(100 * SECOND, started_s * SECOND, 102 * SECOND);
+        assert_eq!([99, 100, 101, 3_600].map(is_reused), [false, false, true, false]);
+    }
 
     #[test]
     fn only_connections_to_this_machine_count() {

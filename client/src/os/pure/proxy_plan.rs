@@ -71,14 +71,17 @@ impl Plan {
 
 /// What to write to disable the PAC files of ours that no proxy serves any more.
 pub(crate) fn abandoned(now: Settings, is_served: impl Fn(SocketAddr) -> bool) -> Settings {
-    let proxy = |setting: &Setting| {
-        let (address, query) = setting.url.as_ref()?.strip_prefix("http://")?.split_once("/proxy.pac?")?;
-        let (key, _version) = query.split_once('-')?;
-        let is_ours = setting.is_enabled && key.len() == 32 && key.bytes().all(|byte| byte.is_ascii_hexdigit());
-        address.parse().ok().filter(|address: &SocketAddr| is_ours && address.ip().is_loopback())
-    };
+    let proxy = |setting: &Setting| own_proxy(setting.url.as_ref()?).filter(|_| setting.is_enabled);
     let abandoned = now.into_iter().filter(|(_, setting)| proxy(setting).is_some_and(|address| !is_served(address)));
     abandoned.map(|(scope, _)| (scope, Setting::default())).collect()
+}
+
+/// The proxy that serves the PAC file at `url`, if that file is ours.
+pub(crate) fn own_proxy(url: &str) -> Option<SocketAddr> {
+    let (address, query) = url.strip_prefix("http://")?.split_once("/proxy.pac?")?;
+    let (key, _version) = query.split_once('-')?;
+    let is_ours = key.len() == 32 && key.bytes().all(|byte| byte.is_ascii_hexdigit());
+    address.parse().ok().filter(|address: &SocketAddr| is_ours && address.ip().is_loopback())
 }
 
 #[cfg(test)]

@@ -24,8 +24,8 @@ pub(crate) struct Registry {
     pub(crate) version: [Option<u32>; 4],
     /// The policy "Interactive logon: Machine inactivity limit".
     pub(crate) inactivity_limit_s: Option<u32>,
-    /// The user's screen saver: is it active, does it ask for the password, and after how many seconds does it start?
-    pub(crate) screen_saver: [Option<u32>; 3],
+    /// Each user's screen saver: is it active, does it ask for the password, and after how many seconds does it start?
+    pub(crate) screen_savers: Vec<[Option<u32>; 3]>,
 }
 
 /// The facts in the registry and in the output of [`SCRIPT`].
@@ -66,7 +66,9 @@ fn has_firewall(profiles: &[&str]) -> Option<bool> {
 
 /// False means unknown: power settings can also lock the screen.
 fn locks(registry: &Registry) -> bool {
-    matches!(registry.inactivity_limit_s, Some(1..)) || matches!(registry.screen_saver, [Some(1), Some(1), Some(1..)])
+    let savers = &registry.screen_savers;
+    matches!(registry.inactivity_limit_s, Some(1..))
+        || (!savers.is_empty() && savers.iter().all(|saver| matches!(saver, [Some(1), Some(1), Some(1..)])))
 }
 
 #[cfg(test)]
@@ -114,9 +116,20 @@ mod tests {
     }
 
     #[test]
+    fn the_screen_of_every_logged_on_user_must_lock() {
+        let secure = [1, 1, 600].map(Some);
+        let with = |screen_savers| locks(&Registry { screen_savers, ..Registry::default() });
+        assert_eq!([vec![secure, secure], vec![secure, [None; 3]], vec![]].map(with), [true, false, false]);
+    }
+
+    #[test]
     fn a_screen_saver_counts_only_if_it_starts_and_asks_for_the_password() {
         let with = |saver: [u32; 3]| {
-            locks(&Registry { screen_saver: saver.map(Some), inactivity_limit_s: Some(0), ..Registry::default() })
+            locks(&Registry {
+                screen_savers: vec![saver.map(Some)],
+                inactivity_limit_s: Some(0),
+                ..Registry::default()
+            })
         };
         assert_eq!([[1, 1, 600], [0, 1, 600], [1, 0, 600], [1, 1, 0]].map(with), [true, false, false, false]);
     }

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::os::windows::fs::OpenOptionsExt as _;
-use std::os::windows::io::{AsRawHandle as _, FromRawHandle as _, IntoRawHandle as _, OwnedHandle};
+use std::os::windows::io::{AsHandle as _, AsRawHandle as _, FromRawHandle as _, IntoRawHandle as _, OwnedHandle};
 
 use selvedge_proto::os::windows::check;
 use selvedge_proto::os::windows::security::{self, Descriptor, PIPE_CALLER, Sid};
@@ -66,13 +66,14 @@ impl Listener {
     }
 
     /// Waits for a connection, and returns it with the ID of its user: our own for an administrator, and an empty one if
-    /// the caller's process cannot be opened.
+    /// the caller cannot be identified.
     pub(crate) async fn accept(&mut self) -> io::Result<(String, NamedPipeServer)> {
         let connected = self.0.connect().await;
         let pipe = std::mem::replace(&mut self.0, local::instance(NAME, &Descriptor::public_pipe()?, false)?);
         connected?;
-        let user = local::caller(&pipe).and_then(|process| {
-            if security::is_elevated(process)? { own_user() } else { Ok(Sid::of_process(process)?.to_string()) }
+        let user = security::caller_token(pipe.as_handle()).and_then(|token| {
+            let token = token.as_handle();
+            if security::is_elevated(token)? { own_user() } else { Ok(Sid::of_token(token)?.to_string()) }
         });
         Ok((user.unwrap_or_default(), pipe))
     }

@@ -1,6 +1,7 @@
 //! Windows. This has run only under Wine so far.
 #![expect(unsafe_code, reason = "most of the system's interfaces have no safe wrapper")]
 
+mod adapter;
 pub(crate) mod machine_socket;
 mod posture;
 mod programs;
@@ -10,6 +11,7 @@ pub(super) mod relay;
 pub(super) mod resolver;
 pub(super) mod service;
 pub(super) mod signals;
+mod winhttp;
 
 use std::path::PathBuf;
 use std::{io, ptr};
@@ -21,9 +23,11 @@ use windows_sys::Win32::System::Threading::{CREATE_NEW_PROCESS_GROUP, DETACHED_P
 use windows_sys::Win32::UI::Shell::ShellExecuteW;
 use windows_sys::Win32::UI::WindowsAndMessaging::SW_SHOWNORMAL;
 
+pub(super) use adapter::create_device;
 pub(crate) use posture::facts;
 pub(super) use programs::visitors;
 pub(crate) use programs::{Programs, is_same_user, parent_program};
+pub(super) use winhttp::proxy_for;
 
 const SERVICE_AUTO_START: u32 = 2;
 /// Who may change the machine.
@@ -52,12 +56,12 @@ pub(crate) fn settings_dir() -> anyhow::Result<PathBuf> {
     Ok(PathBuf::from(local.context("neither SELVEDGE_HOME nor LOCALAPPDATA is set")?).join("Selvedge"))
 }
 
-/// A setting that an administrator has rolled out to this machine. All come from the first key that names a cluster.
+/// A setting that an administrator has rolled out to this machine. Group policy overrides the installer.
 pub(crate) fn managed_setting(name: &str) -> io::Result<Option<String>> {
     for key in [r"Software\Policies\Selvedge", r"Software\Selvedge"].map(registry::Key::machine) {
         // The installer writes empty ones for missing properties.
         let read = |name| key.text(name).map(|text| text.filter(|text| !text.trim().is_empty()));
-        if read("Cluster")?.is_some() {
+        if read(super::desktop::leading_setting(name))?.is_some() {
             return read(name);
         }
     }
@@ -69,16 +73,6 @@ pub(crate) fn has_service() -> bool {
     registry::Key::machine(r"System\CurrentControlSet\Services\SelvedgeClient")
         .number("Start")
         .is_ok_and(|start| start == Some(SERVICE_AUTO_START))
-}
-
-/// Names the driver's library by its whole path, so that no other directory is searched for it.
-pub(super) fn with_driver(builder: tun_rs::DeviceBuilder) -> io::Result<tun_rs::DeviceBuilder> {
-    let library = std::env::current_exe()?.with_file_name("wintun.dll");
-    if !library.exists() {
-        let missing = format!("`{}` is missing: copy it there from the archive at wintun.net", library.display());
-        return Err(io::Error::new(io::ErrorKind::NotFound, missing));
-    }
-    Ok(builder.wintun_file(library.to_string_lossy().into_owned()))
 }
 
 /// The name that a network device was created with.

@@ -1,11 +1,16 @@
 //! Collects what this machine knows about its own security.
 
 use std::collections::BTreeMap;
+use std::os::windows::io::{AsHandle as _, FromRawHandle as _, OwnedHandle};
 use std::time::Duration;
+use std::{io, ptr};
 
 use selvedge_proto::clock::since_boot;
+use selvedge_proto::os::windows::check;
+use selvedge_proto::os::windows::security::Sid;
 use tokio::process::Command;
 use tokio::sync::Mutex;
+use windows_sys::Win32::System::RemoteDesktop::{WTSActive, WTSEnumerateSessionsW, WTSFreeMemory, WTSQueryUserToken};
 use windows_sys::Win32::System::Threading::CREATE_NO_WINDOW;
 
 use super::registry::Key;
@@ -22,19 +27,56 @@ const DESKTOP: [Key; 2] =
     [Key::user(r"Software\Policies\Microsoft\Windows\Control Panel\Desktop"), Key::user(r"Control Panel\Desktop")];
 
 pub(crate) async fn facts() -> BTreeMap<String, String> {
-    let of_desktop = |name| DESKTOP.iter().find_map(|key| number(key, name));
+    let users = users().inspect_err(|error| tracing::debug!(%error, "cannot list the logged-on users"));
     let registry = Registry {
         version: ["CurrentMajorVersionNumber", "CurrentMinorVersionNumber", "CurrentBuildNumber", "UBR"]
-            .map(|name| number(&VERSION, name)),
-        inactivity_limit_s: number(&SECURITY_POLICY, "InactivityTimeoutSecs"),
-        screen_saver: ["ScreenSaveActive", "ScreenSaverIsSecure", "ScreenSaveTimeOut"].map(of_desktop),
+            .map(|name| VERSION.numeric(None, name)),
+        inactivity_limit_s: SECURITY_POLICY.numeric(None, "InactivityTimeoutSecs"),
+        screen_savers: users.iter().flatten().map(screen_saver).collect(),
     };
     windows_posture::facts(&registry, &script_output().await)
 }
 
-/// Some numbers are stored as text.
-fn number(key: &Key, name: &str) -> Option<u32> {
-    key.number(name).ok().flatten().or_else(|| key.text(name).ok()??.trim().parse().ok())
+/// Whose screens count: those of all logged-on users for the service, which has no screen of its own.
+fn users() -> io::Result<Vec<Sid>> {
+    let own = Sid::own()?;
+    if !own.is_system() {
+        return Ok(vec![own]);
+    }
+    let mut list = ptr::null_mut();
+    let mut count = 0;
+    // SAFETY: on success, `list` has `count` entries and is ours to free. The names in the copies are never read.
+    let sessions: Vec<_> = unsafe {
+        check(WTSEnumerateSessionsW(ptr::null_mut(), 0, 1, &raw mut list, &raw mut count))?;
+        let sessions = (0..count as usize).map(|at| *list.add(at)).collect();
+        WTSFreeMemory(list.cast());
+        sessions
+    };
+    let mut users = Vec::new();
+    for session in sessions {
+        match user_of(session.SessionId) {
+            Ok(user) => users.push(user),
+            Err(error) if session.State == WTSActive => return Err(error),
+            // The sessions of services, listeners and the logon screen have no user.
+            Err(_) => {}
+        }
+    }
+    Ok(users)
+}
+
+fn user_of(session: u32) -> io::Result<Sid> {
+    let mut token = ptr::null_mut();
+    // SAFETY: the token is owned only once it is open.
+    let token = unsafe {
+        check(WTSQueryUserToken(session, &raw mut token))?;
+        OwnedHandle::from_raw_handle(token)
+    };
+    Sid::of_token(token.as_handle())
+}
+
+fn screen_saver(user: &Sid) -> [Option<u32>; 3] {
+    ["ScreenSaveActive", "ScreenSaverIsSecure", "ScreenSaveTimeOut"]
+        .map(|name| DESKTOP.iter().find_map(|key| key.numeric(Some(user), name)))
 }
 
 async fn script_output() -> String {

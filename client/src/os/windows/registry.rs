@@ -2,8 +2,9 @@
 
 use std::io;
 
+use selvedge_proto::os::windows::security::Sid;
 use winreg::types::FromRegValue;
-use winreg::{HKCU, HKLM, RegKey};
+use winreg::{HKCU, HKLM, HKU, RegKey};
 
 /// The path of a key.
 pub(super) struct Key {
@@ -28,6 +29,15 @@ impl Key {
     /// `None` if the value does not exist; an error if it has another type.
     pub(super) fn number(&self, name: &str) -> io::Result<Option<u32>> {
         self.read(name)
+    }
+
+    /// A number, which may be stored as text. With `user`, from that user's key, which exists while they are logged on.
+    pub(super) fn numeric(&self, user: Option<&Sid>, name: &str) -> Option<u32> {
+        let key = match user {
+            Some(user) => HKU.open_subkey(format!(r"{user}\{}", self.path)).ok()?,
+            None => self.root().open_subkey(self.path).ok()?,
+        };
+        key.get_value(name).ok().or_else(|| key.get_value::<String, _>(name).ok()?.trim().parse().ok())
     }
 
     /// Sets a value, or deletes it.

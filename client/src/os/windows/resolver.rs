@@ -16,28 +16,28 @@ use crate::os::pure::resolver_plan::{self, Changes, PREFIX, Rule};
 pub(crate) const NAME: &str = "name resolution policy rules";
 
 const LOCAL: &str = r"SYSTEM\CurrentControlSet\Services\Dnscache\Parameters\DnsPolicyConfig";
-/// While this has a rule, Windows ignores the local ones.
+/// While this key exists, even if it is empty, Windows ignores the local ones.
 const GROUP_POLICY: &str = r"SOFTWARE\Policies\Microsoft\Windows NT\DNSClient\DnsPolicyConfig";
 /// `ConfigOptions`: the rule names a server.
 const GENERIC_SERVER: u32 = 8;
 
 /// Makes programs ask `server` about exactly these domains. Windows gets no search domains.
 pub(crate) fn set(server: Ipv4Addr, domains: &[String], _search: &[String]) -> io::Result<()> {
-    let (wanted, of_policy) = (resolver_plan::rules(server, domains), read(GROUP_POLICY));
-    let has_policy = of_policy.keys().any(|name| !name.starts_with(PREFIX));
-    let in_policy = Changes::new(&of_policy, if has_policy { wanted.clone() } else { BTreeMap::new() });
+    let wanted = resolver_plan::rules(server, domains);
+    let has_policy = HKLM.open_subkey(GROUP_POLICY).is_ok();
+    let in_policy = Changes::new(&read(GROUP_POLICY), if has_policy { wanted.clone() } else { BTreeMap::new() });
     let local = Changes::new(&read(LOCAL), wanted);
     let changed = apply(LOCAL, &local).and_then(|()| apply(GROUP_POLICY, &in_policy));
     changed.map_err(|error| io::Error::new(error.kind(), format!("cannot change the {NAME}: {error}")))?;
     if !in_policy.is_empty() {
-        if !has_policy {
-            // An empty key would also disable the local rules. Fails if somebody has just added one.
+        if read(GROUP_POLICY).is_empty() {
+            // An empty key would disable other programs' local rules. Fails if somebody has just added one.
             let _ = HKLM.delete_subkey(GROUP_POLICY);
         }
         // SAFETY: the call has no preconditions. If it fails, the rules take effect with the next refresh.
         unsafe { RefreshPolicyEx(1, RP_FORCE) };
     }
-    if !local.is_empty() {
+    if !local.is_empty() || !in_policy.is_empty() {
         // If this fails, earlier answers stay until they expire.
         let _ = Command::new(super::tool("ipconfig.exe")).arg("/flushdns").creation_flags(CREATE_NO_WINDOW).output();
     }

@@ -3,7 +3,7 @@
 //! **Source** Microsoft's "Security Descriptor String Format" and "Well-known SIDs".
 
 use std::ffi::c_void;
-use std::os::windows::io::{AsRawHandle as _, BorrowedHandle, FromRawHandle as _, OwnedHandle};
+use std::os::windows::io::{AsHandle as _, AsRawHandle as _, BorrowedHandle, FromRawHandle as _, OwnedHandle};
 use std::path::Path;
 use std::{fmt, io, ptr};
 
@@ -14,12 +14,14 @@ use windows_sys::Win32::Security::Authorization::{
 };
 use windows_sys::Win32::Security::{
     ACCESS_ALLOWED_ACE, ACE_HEADER, DACL_SECURITY_INFORMATION, GetAce, GetTokenInformation, OWNER_SECURITY_INFORMATION,
-    PROTECTED_DACL_SECURITY_INFORMATION, PSID, SECURITY_ATTRIBUTES, SetFileSecurityW, TOKEN_QUERY, TOKEN_USER,
-    TokenElevation, TokenUser,
+    PROTECTED_DACL_SECURITY_INFORMATION, PSID, RevertToSelf, SECURITY_ATTRIBUTES, SetFileSecurityW, TOKEN_QUERY,
+    TOKEN_USER, TokenElevation, TokenUser,
 };
+use windows_sys::Win32::System::Pipes::ImpersonateNamedPipeClient;
 use windows_sys::Win32::System::SystemServices::{ACCESS_ALLOWED_ACE_TYPE, ACCESS_ALLOWED_CALLBACK_ACE_TYPE};
 use windows_sys::Win32::System::Threading::{
-    GetCurrentProcess, OpenProcess, OpenProcessToken, PROCESS_QUERY_LIMITED_INFORMATION,
+    GetCurrentProcess, GetCurrentThread, OpenProcess, OpenProcessToken, OpenThreadToken,
+    PROCESS_QUERY_LIMITED_INFORMATION,
 };
 
 use super::{check, check_code, wide};
@@ -50,10 +52,28 @@ impl Sid {
     }
 
     /// The user that a process runs as.
-    pub fn of_process(id: u32) -> io::Result<Self> {
-        let process = open_process(id)?;
+    pub fn of_process(process: BorrowedHandle<'_>) -> io::Result<Self> {
         // SAFETY: the handle is open.
         unsafe { Self::of_handle(process.as_raw_handle()) }
+    }
+
+    /// The user of an access token.
+    pub fn of_token(token: BorrowedHandle<'_>) -> io::Result<Self> {
+        // Aligned for pointers, with room for the longest SID (68 bytes) after the structure.
+        let mut buffer = [0_usize; 32];
+        let bytes = size_of_val(&buffer) as u32;
+        let mut written = 0;
+        // SAFETY: the buffer has `bytes`, and is read only once it is filled.
+        unsafe {
+            let into = buffer.as_mut_ptr().cast();
+            check(GetTokenInformation(token.as_raw_handle(), TokenUser, into, bytes, &raw mut written))?;
+            Self::read((*into.cast::<TOKEN_USER>()).User.Sid)
+        }
+    }
+
+    /// Returns true for `LocalSystem`, the account of our services.
+    pub fn is_system(&self) -> bool {
+        self.0 == SYSTEM
     }
 
     /// Returns true if access by this account exposes nothing: it can read every file anyway, or stands for the owner.
@@ -66,16 +86,10 @@ impl Sid {
     /// `process` is an open handle of a process.
     unsafe fn of_handle(process: HANDLE) -> io::Result<Self> {
         let mut token = ptr::null_mut();
-        // Aligned for pointers, with room for the longest SID (68 bytes) after the structure.
-        let mut buffer = [0_usize; 32];
-        let (bytes, mut written) = (size_of_val(&buffer) as u32, 0);
-        // SAFETY: the token is owned only once it is open; the buffer has `bytes`, and is read only once it is filled.
+        // SAFETY: the token is owned only once it is open.
         unsafe {
             check(OpenProcessToken(process, TOKEN_QUERY, &raw mut token))?;
-            let token = OwnedHandle::from_raw_handle(token);
-            let into = buffer.as_mut_ptr().cast();
-            check(GetTokenInformation(token.as_raw_handle(), TokenUser, into, bytes, &raw mut written))?;
-            Self::read((*into.cast::<TOKEN_USER>()).User.Sid)
+            Self::of_token(OwnedHandle::from_raw_handle(token).as_handle())
         }
     }
 
@@ -188,15 +202,31 @@ pub fn access(handle: BorrowedHandle<'_>) -> io::Result<Access> {
     }
 }
 
-/// Returns true if a process runs as an administrator.
-pub fn is_elevated(process: u32) -> io::Result<bool> {
-    let (process, mut token, mut elevated, mut written) = (open_process(process)?, ptr::null_mut(), 0_u32, 0);
-    // SAFETY: the token is owned only once it is open, and `TOKEN_ELEVATION` is one integer of four bytes.
+/// The access token with which the caller opened a pipe. Unlike a process ID, it cannot pass to another user.
+///
+/// **Errors**: if the caller is anonymous, or asked for `SECURITY_CONTEXT_TRACKING` and nothing has been read yet.
+pub fn caller_token(pipe: BorrowedHandle<'_>) -> io::Result<OwnedHandle> {
+    let mut token = ptr::null_mut();
+    // SAFETY: the pipe is open, and the token is owned only once it is open.
     unsafe {
-        check(OpenProcessToken(process.as_raw_handle(), TOKEN_QUERY, &raw mut token))?;
-        let (token, into) = (OwnedHandle::from_raw_handle(token), (&raw mut elevated).cast());
-        check(GetTokenInformation(token.as_raw_handle(), TokenElevation, into, 4, &raw mut written))?;
+        check(ImpersonateNamedPipeClient(pipe.as_raw_handle()))?;
+        let opened = check(OpenThreadToken(GetCurrentThread(), TOKEN_QUERY, 1, &raw mut token));
+        if RevertToSelf() == 0 {
+            // Other tasks on this thread would run as the caller.
+            std::process::abort();
+        }
+        opened?;
+        Ok(OwnedHandle::from_raw_handle(token))
     }
+}
+
+/// Returns true if an access token has an administrator's rights.
+pub fn is_elevated(token: BorrowedHandle<'_>) -> io::Result<bool> {
+    let mut elevated = 0_u32;
+    let mut written = 0;
+    let into = (&raw mut elevated).cast();
+    // SAFETY: the handle is open, and `TOKEN_ELEVATION` is one integer of four bytes.
+    check(unsafe { GetTokenInformation(token.as_raw_handle(), TokenElevation, into, 4, &raw mut written) })?;
     Ok(elevated != 0)
 }
 

@@ -4,18 +4,16 @@
 //!
 //! **Invariant:** each end checks that the other belongs to the same user, before it reads or writes.
 
-use std::os::windows::io::{AsHandle as _, AsRawHandle as _};
+use std::os::windows::io::AsHandle as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use selvedge_proto::os::windows::check;
 use selvedge_proto::os::windows::security::{self, Descriptor, Sid};
 use selvedge_proto::private_file;
 use tokio::net::windows::named_pipe::{ClientOptions, NamedPipeClient, NamedPipeServer, ServerOptions};
 use tokio::time::{Instant, sleep};
 use windows_sys::Win32::Foundation::ERROR_PIPE_BUSY;
-use windows_sys::Win32::System::Pipes::GetNamedPipeClientProcessId;
 
 const FILE: &str = "client.pipe";
 const PREFIX: &str = r"\\.\pipe\selvedge-";
@@ -52,14 +50,6 @@ pub async fn unless_busy<T>(open: impl Fn() -> io::Result<T>) -> io::Result<T> {
     }
 }
 
-/// The process at the other end of a pipe.
-pub fn caller(pipe: &NamedPipeServer) -> io::Result<u32> {
-    let mut process = 0;
-    // SAFETY: the pipe is open, and the call writes one integer.
-    check(unsafe { GetNamedPipeClientProcessId(pipe.as_raw_handle(), &raw mut process) })?;
-    Ok(process)
-}
-
 /// Accepts connections from other processes of the same user.
 pub struct Listener {
     path: PathBuf,
@@ -86,7 +76,8 @@ impl Listener {
         let next = instance(&format!("{PREFIX}{}", self.id), &Descriptor::private(&self.user)?, false)?;
         let pipe = std::mem::replace(&mut self.next, next);
         connected?;
-        Ok(caller(&pipe).and_then(Sid::of_process).is_ok_and(|user| user == self.user).then_some(pipe))
+        let caller = security::caller_token(pipe.as_handle()).and_then(|token| Sid::of_token(token.as_handle()));
+        Ok(caller.is_ok_and(|user| user == self.user).then_some(pipe))
     }
 
     /// Returns false if another client has taken over: never, see [`LockId::remove`].
