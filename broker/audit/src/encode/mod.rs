@@ -94,6 +94,18 @@ impl Encoder {
         })
     }
 
+    /// Returns true if the record is older than the receiver's `start`.
+    pub(super) fn is_before_start(&self, record: &Stored) -> bool {
+        record.time_ms < self.start_ms
+    }
+
+    /// Returns true if skipping the record leaves a gap. Reports of gaps do not count: with a `start` in the future, each
+    /// would cause another.
+    pub(super) fn would_miss(&self, record: &Stored) -> bool {
+        let kind = kind_of(&String::from_utf8_lossy(record.body()));
+        kind != "export.gap" && self.selection.takes_kind(&kind)
+    }
+
     /// Returns the message for a record, unless the receiver does not want it.
     pub(super) fn encode(&self, mut entry: Entry<'_>) -> Option<Message> {
         let kind = kind_of(&entry.body);

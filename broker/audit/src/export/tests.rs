@@ -57,10 +57,10 @@ impl Server {
         seqs
     }
 
-    /// Number of records that the gap records report as rejected.
-    fn reported(&self) -> u64 {
+    /// Number of records that the gap records report for this reason.
+    fn reported(&self, why: &str) -> u64 {
         let lines = self.lines.lock();
-        let gaps = lines.iter().map(|line| &line["record"]).filter(|record| record["why"] == "rejected");
+        let gaps = lines.iter().map(|line| &line["record"]).filter(|record| record["why"] == why);
         gaps.map(|gap| gap["upto"].as_u64().unwrap() + 1 - gap["from"].as_u64().unwrap()).sum()
     }
 }
@@ -132,7 +132,7 @@ impl Fixture {
 #[tokio::test(flavor = "multi_thread")]
 async fn old_records_do_not_block_new_ones_and_can_be_resent_or_dismissed() {
     let it = Fixture::start(2_601, 400, "").await;
-    until("the reports", || it.server.reported() == 2_600).await;
+    until("the reports", || it.server.reported("rejected") == 2_600).await;
     assert_eq!(it.server.old(), Vec::from_iter(2_601..=OLD));
     assert_eq!(it.set_aside(), 2_600);
     assert!(it.server.requests.load(SeqCst) < 1_300, "whole batches are set aside");
@@ -174,8 +174,40 @@ async fn a_test_fails_while_every_real_record_is_set_aside() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn records_before_the_start_are_skipped() {
+async fn records_before_the_start_are_skipped_and_reported() {
     let it = Fixture::start(0, 400, "1970-01-01T00:00:02Z").await;
-    until("the delivery", || it.waiting() == 0).await;
+    until("the report", || it.server.reported("skipped") == 1_999).await;
     assert_eq!(it.server.old(), Vec::from_iter(2_000..=OLD));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_start_in_the_future_does_not_report_its_own_reports() {
+    let it = Fixture::start(0, 400, "2200-01-01").await;
+    let is_reported = || it.exporter.log.journal().ends().into_iter().any(|(_, end)| end > OLD);
+    until("the cursor to pass the report", || is_reported() && it.waiting() == 0).await;
+    assert!(it.server.lines.lock().is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_record_that_always_causes_an_error_is_set_aside_and_can_be_resent() {
+    for status in [403, 500] {
+        let it = Fixture::start(2, status, "").await;
+        until("the other records", || it.server.reported("rejected") == 1 && it.waiting() == 0).await;
+        assert_eq!(it.server.old(), Vec::from_iter(2..=OLD));
+        assert_eq!(it.set_aside(), 1);
+        it.server.oldest_ms.store(0, SeqCst);
+        it.exporter.clone().resend(it.receiver.clone()).await.unwrap();
+        until("the resend", || it.set_aside() == 0).await;
+        assert_eq!(it.server.old(), Vec::from_iter(1..=OLD));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_outage_sets_nothing_aside() {
+    let it = Fixture::start(u64::MAX, 503, "").await;
+    until("a failed test record and a further retry", || it.server.requests.load(SeqCst) >= 5).await;
+    it.server.oldest_ms.store(0, SeqCst);
+    until("the delivery", || it.waiting() == 0).await;
+    assert_eq!(it.server.old(), Vec::from_iter(1..=OLD));
+    assert_eq!(it.set_aside(), 0);
 }

@@ -40,10 +40,8 @@ impl Exporter {
 
     /// Sends current samples singly, of one kind or of all, and returns the kind of the first that the receiver accepts.
     pub(super) async fn probe(&self, receiver: &Receiver, kind: Option<&str>) -> Result<Option<String>, Error> {
-        let mut samples = self.samples(receiver)?;
+        let mut samples = self.probes(receiver)?;
         samples.retain(|sample| kind.is_none_or(|kind| sample.kind == kind));
-        // This one cannot be mistaken for somebody's activity.
-        samples.sort_by_key(|sample| sample.kind != "export.gap");
         let mut connected = self.connect(receiver).await?;
         for sample in samples {
             match connected.send(std::slice::from_ref(&sample)).await {
@@ -53,6 +51,14 @@ impl Exporter {
             }
         }
         Ok(None)
+    }
+
+    /// The samples, in the order in which to try them.
+    pub(super) fn probes(&self, receiver: &Receiver) -> Result<Vec<Message>, Error> {
+        let mut samples = self.samples(receiver)?;
+        // This one cannot be mistaken for somebody's activity.
+        samples.sort_by_key(|sample| sample.kind != "export.gap");
+        Ok(samples)
     }
 
     /// If delivery was failing, waits for its next attempt: the cause may have been fixed just before the test.

@@ -1,24 +1,24 @@
 //! Delivers this broker's streams to one receiver over one connection: reads, encodes, sends in batches, and moves the
 //! receiver's cursors as batches are acknowledged.
 
+mod retry;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use reqwest::StatusCode;
 use selvedge_domain::command::{CursorMove, MoveCursors};
 use selvedge_domain::limits::CURSORS_MAX;
 use selvedge_domain::rows::Receiver;
 use selvedge_domain::{Asker, Body};
 use selvedge_storage::audit::{Record as Stored, StreamId};
-use selvedge_types::Backoff;
 use tokio::task::block_in_place;
 use tokio::time::Instant;
 
 use super::rejected::Range;
 use super::seals::Open;
-use super::stream::{Next, Source};
-use super::{Connected, Error, Exporter, RETRY_MAX, RETRY_MIN, Transport as _};
+use super::stream::{Gap, Next, Source};
+use super::{Connected, Error, Exporter, RETRY_MAX, Transport as _};
 use crate::copies::Copies;
 use crate::encode::{Encoder, Message, awaits_answer};
 use crate::metrics;
@@ -71,6 +71,10 @@ pub(super) struct Delivery<'a> {
     rejected_in_a_row: u32,
     /// When the receiver accepted a probe, by kind.
     probes: BTreeMap<String, Instant>,
+    /// Test records sent over this connection that no mark counts yet.
+    sample_batches: usize,
+    /// Records before the receiver's `start` that are not reported yet.
+    skipped: Option<Gap>,
 }
 
 impl<'a> Delivery<'a> {
@@ -93,6 +97,8 @@ impl<'a> Delivery<'a> {
             has_accepted: false,
             probes: BTreeMap::new(),
             rejected_in_a_row: 0,
+            sample_batches: 0,
+            skipped: None,
         }
     }
 
@@ -211,6 +217,9 @@ impl<'a> Delivery<'a> {
     async fn deliver(&mut self, batch: &[Stored]) -> Result<(), Error> {
         let (Some(first), Some(last)) = (batch.first(), batch.last()) else { return Ok(()) };
         let (is_for_people, state) = (self.encoder.is_for_people(), self.exporter.cluster.state());
+        if !is_for_people {
+            self.note_skipped(batch);
+        }
         // Nobody needs to hear of earlier requests.
         let due = batch.iter().filter(|one| !is_for_people || awaits_answer(&state, one));
         let messages: Vec<Message> = due.filter_map(|one| self.encoder.encode(one.into())).collect();
@@ -230,6 +239,30 @@ impl<'a> Delivery<'a> {
         let open = self.open.get_or_insert_with(|| Open::new(first.stream, first.seq));
         open.add(last.seq, messages.iter().filter(|message| !rejected.contains_key(&message.id)));
         if open.is_full() { self.seal().await } else { Ok(()) }
+    }
+
+    /// Collects the records that `start` skips into one gap for each run.
+    fn note_skipped(&mut self, batch: &[Stored]) {
+        for record in batch {
+            let is_early = self.encoder.is_before_start(record);
+            match &mut self.skipped {
+                Some(gap) if is_early && gap.stream == record.stream && gap.upto == record.seq.checked_sub(1) => {
+                    gap.upto = Some(record.seq);
+                }
+                _ if is_early && self.encoder.would_miss(record) => {
+                    self.report_skipped();
+                    self.skipped =
+                        Some(Gap { stream: record.stream, from: record.seq, upto: Some(record.seq), why: "skipped" });
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn report_skipped(&mut self) {
+        if let Some(gap) = self.skipped.take() {
+            self.exporter.record_gap(self.receiver, gap.stream.to_string(), gap.from, gap.upto, gap.why);
+        }
     }
 
     /// Seals the lines sent since the last seal.
@@ -258,7 +291,7 @@ impl<'a> Delivery<'a> {
             if part.is_empty() {
                 continue;
             }
-            match self.send_patiently(part).await {
+            match self.send_patiently(part, part.len() < messages.len()).await {
                 Ok(()) => {
                     batches += 1;
                     self.accepted(part.len());
@@ -291,7 +324,7 @@ impl<'a> Delivery<'a> {
                     }
                     // Halving costs two requests for each record, which would delay new records by days.
                     [older @ .., newest] if part.len() == messages.len() && self.may_be_too_old(newest).await? => {
-                        match self.send_patiently(std::slice::from_ref(newest)).await {
+                        match self.send_patiently(std::slice::from_ref(newest), true).await {
                             Ok(()) => {
                                 batches += 1;
                                 self.accepted(1);
@@ -317,7 +350,7 @@ impl<'a> Delivery<'a> {
                 self.keep_rejected(run, run.len() as u64, reason)?;
             }
         }
-        Ok((batches, rejected))
+        Ok((batches + std::mem::take(&mut self.sample_batches), rejected))
     }
 
     fn accepted(&mut self, count: usize) {
@@ -351,39 +384,6 @@ impl<'a> Delivery<'a> {
         let Some(kind) = self.exporter.probe(self.receiver, kind).boxed().await? else { return Ok(false) };
         self.probes.insert(kind, Instant::now());
         Ok(true)
-    }
-
-    /// Repeats a batch for as long as the receiver answers that it cannot take it now. A new connection would also repeat
-    /// those that it has taken.
-    async fn send_patiently(&mut self, batch: &[Message]) -> Result<(), Error> {
-        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
-        loop {
-            match self.transport.send(batch).await {
-                // A resend waits only for rate limits: its caller needs to know about other errors.
-                Err(Error::Status(status, why))
-                    if matches!(self.job, Job::Resend(_)) && status != StatusCode::TOO_MANY_REQUESTS =>
-                {
-                    return Err(Error::Status(status, why));
-                }
-                Err(error @ Error::Status(..)) => self.pause(error, backoff.fail_with_jitter(rand::random())).await?,
-                result => return result,
-            }
-        }
-    }
-
-    /// Reports an error, and waits before the next attempt on this connection.
-    async fn pause(&mut self, error: Error, time: Duration) -> Result<(), Error> {
-        self.commit().await;
-        if matches!(self.job, Job::Copies) {
-            // Nothing else would end this delivery when the receiver's settings change.
-            return Err(error);
-        }
-        let (Exporter { cluster, deliveries, .. }, error) = (self.exporter, error.text());
-        ::metrics::counter!(metrics::CONNECTION_FAILURES).increment(1);
-        tracing::info!(receiver = self.receiver.name, error, "cannot deliver to the log receiver; retrying");
-        deliveries.update(self.receiver.id(), |delivered| delivered.error = Some((error, cluster.now_ms())));
-        tokio::time::sleep(time).await;
-        self.check_current()
     }
 
     /// Fails without a lease, and ends a resend whose receiver was changed or deleted.
@@ -446,6 +446,10 @@ impl<'a> Delivery<'a> {
     async fn commit(&mut self) {
         if matches!(self.job, Job::Resend(_)) {
             return;
+        }
+        // Only when a cursor moves: a connection that fails before that skips the same records again.
+        if !self.acknowledged.is_empty() {
+            self.report_skipped();
         }
         if let (Job::Copies, Some(orphans)) = (&self.job, &self.exporter.orphans) {
             orphans.copies.delivered(self.receiver.id(), &std::mem::take(&mut self.acknowledged));
