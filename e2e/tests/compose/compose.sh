@@ -36,6 +36,7 @@ admin cluster recover-owner >/dev/null
 step "the same command restarts it, with changed variables"
 docker compose kill
 echo SELVEDGE_SETUP_REGION=frankfurt >>.env
+echo "SELVEDGE_SETTINGS=web.admin_from='0.0.0.0/1,128.0.0.0/1,::/0'" >>.env
 docker compose up -d --wait
 eventually says frankfurt admin broker list
 reaches_wiki
@@ -47,7 +48,9 @@ backups=(backups/*.backup)
 cp "${backups[-1]}" restore/last.backup
 cp recovery.key restore
 docker compose down -v
+sed -i /^SELVEDGE_SETTINGS=web.admin_from/d .env
 page --restore >restore.log
+says 128.0.0.0/1 admin config show
 admin cluster release --everything "$(sed -n 's/.*--everything //p' restore.log)"
 echo "SELVEDGE_JOIN_TOKEN=$(new_token connector create server --replace)" >>.env
 docker compose up -d --wait

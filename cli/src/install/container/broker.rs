@@ -71,7 +71,7 @@ pub(super) fn configure(
         "acme": acme.map(|directory| json!({ "agree_to_terms": true, "directory": directory })),
     });
     place.behind.configure(&mut settings, host, port, true)?;
-    volume.configure(Kind::Broker, settings)?;
+    volume.configure(Kind::Broker, super::restore::with_restored(volume, settings)?)?;
     let config = load(volume);
     if config.is_err() && !earlier.is_null() {
         // Otherwise the next start would inherit the invalid value.

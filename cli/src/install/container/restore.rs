@@ -17,6 +17,26 @@ use crate::command::restore::show_changes_to_repeat;
 use crate::install::setup::{Setup, save_context};
 use crate::output;
 
+/// The file with the settings taken from a backup. Options and variables override them.
+const RESTORED: &str = "restored.toml";
+/// Settings and tables that depend on neither the old server's files nor its addresses.
+const PORTABLE: [&str; 14] = [
+    "audit",
+    "backup.enabled",
+    "backup.interval",
+    "backup.keep",
+    "drain_on_stop_s",
+    "limits",
+    "log",
+    "login.private_providers",
+    "login.proxy_names",
+    "lost_after_s",
+    "preset",
+    "web.admin_from",
+    "web.tls12",
+    "web.websocket",
+];
+
 pub(super) async fn restore(file: &Path, key: &Path, args: &Setup, volume: &Volume) -> anyhow::Result<ExitCode> {
     let data_dir = volume.state(Kind::Broker);
     ensure!(
@@ -31,6 +51,12 @@ pub(super) async fn restore(file: &Path, key: &Path, args: &Setup, volume: &Volu
     for field in ["name", "host", "region"] {
         settings[field] = saved[field].clone();
     }
+    let kept = portable(&saved);
+    volume::write(&volume.path(RESTORED), &toml::to_string(&kept)?)?;
+    let settings = with_restored(volume, settings)?;
+    let written_fields = field_names(&settings);
+    let mut omitted = field_names(&saved);
+    omitted.retain(|field| !written_fields.contains(field));
     volume.configure(Kind::Broker, settings)?;
     let config = super::broker::load(volume)?;
     volume::remove(&volume.path(UNFINISHED))?;
@@ -45,10 +71,14 @@ pub(super) async fn restore(file: &Path, key: &Path, args: &Setup, volume: &Volu
     save_context(&config, pin, &restored.owner_token)?;
     output::line(format_args!("restored the backup of {written}; the cluster's fingerprint is {pin}"))?;
     show_changes_to_repeat(&restored)?;
-    output::line(output::clean(&format!("the backup's configuration set: {}", field_names(&saved).join(", "))))?;
+    for (label, fields) in [("restored settings", field_names(&kept)), ("settings not restored", omitted)] {
+        if !fields.is_empty() {
+            output::line(output::clean(&format!("{label}: {}", fields.join(", "))))?;
+        }
+    }
     output::line(format_args!(
         "\nEarlier tokens and sign-ins are revoked, and every user and machine is quarantined. Next:\n\
-         1. Start the container as `{}`. Its settings come from its variables, not from the backup.\n\
+         1. Start the container as `{}`, with its earlier variables: backups do not contain them.\n\
          2. In the container, set up the owner's account again:\nselvedge user reset {} --owner\n\
          3. Repeat every change since the backup that took access away: users, machines, groups and policies.\n\
          4. Let the others back in:\nselvedge cluster release --everything {}\n\
@@ -56,6 +86,27 @@ pub(super) async fn restore(file: &Path, key: &Path, args: &Setup, volume: &Volu
         config.host, args.owner, restored.cluster_id
     ))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Puts `settings` on top of those that a restore has left in the volume.
+pub(super) fn with_restored(volume: &Volume, settings: Value) -> anyhow::Result<Value> {
+    let path = volume.path(RESTORED);
+    if !path.try_exists().with_context(|| format!("cannot read `{}`", path.display()))? {
+        return Ok(settings);
+    }
+    let mut all = volume::read_settings(&path)?;
+    volume::merge(&mut all, settings);
+    Ok(all)
+}
+
+fn portable(saved: &Value) -> Value {
+    let mut kept = json!({});
+    for field in PORTABLE {
+        if let Some(value) = field.split('.').try_fold(saved, |table, key| table.get(key)) {
+            *field.split('.').fold(&mut kept, |table, key| &mut table[key]) = value.clone();
+        }
+    }
+    kept
 }
 
 /// The dotted names of all settings. Their values may be secret.
@@ -69,4 +120,21 @@ fn field_names(table: &Value) -> Vec<String> {
         }
     }
     names
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restrictions_are_restored_but_not_the_old_servers_files_and_addresses() {
+        let saved = json!({
+            "listen": "192.0.2.1:443",
+            "web": { "admin_from": "10.0.0.0/8", "tls12": false, "key": "/etc/selvedge/web.key" },
+            "audit": { "max_age": "400d" },
+            "backup": { "to": "/mnt/backups" },
+        });
+        let kept = json!({ "web": { "admin_from": "10.0.0.0/8", "tls12": false }, "audit": { "max_age": "400d" } });
+        assert_eq!(portable(&saved), kept);
+    }
 }
