@@ -23,9 +23,9 @@ says() {
 
 expect() { says "$@" || fail "\`${*:2}\` does not say \`$1\`: $said"; }
 
-# eventually TEXT COMMAND...: the same within a minute and a half.
+# eventually TEXT COMMAND...: the same within a minute and a half, or PATIENCE_S.
 eventually() {
-  local end=$((SECONDS + 90))
+  local end=$((SECONDS + ${PATIENCE_S:-90}))
   until says "$@"; do
     ((SECONDS < end)) || fail "\`${*:2}\` never said \`$1\`: $said"
     sleep 0.3

@@ -22,12 +22,6 @@ install_version() {
   on "$1" 'sudo dpkg --force-unsafe-io --install /tmp.deb && sudo rm /tmp.deb' &>dpkg.log || fail "$(cat dpkg.log)"
 }
 
-# enrol MACHINE KIND TARGET [OPTIONS]
-enrol() {
-  expect "$2@" on access "sudo selvedge key create --kind $2 --target $3"
-  expect 'is running' on "$1" "sudo selvedge join $(grep -om 1 "$2@[^ ]*" <<<"$said") ${4:-}"
-}
-
 start_network
 start_authority
 for name in access office laptop; do
@@ -37,12 +31,7 @@ for name in access office laptop; do
 done
 
 echo '198.51.100.1 build.internal' >>office/root/etc/hosts
-mkdir /run/sshd
-printf 'root:x:0:0::/run/sshd:/bin/sh\nsshd:x:65533:65534::/run/sshd:/bin/false\n' >passwd
-mount --bind passwd /etc/passwd
-ssh-keygen -qt ed25519 -N '' -f key
-"$TOOLS/sshd/run" -De -f /dev/null -h "$PWD/key" -o ListenAddress=198.51.100.1 -o LogLevel=verbose \
-  -o StrictModes=no -o AuthorizedKeysFile="$PWD/key.pub" &>sshd.log &
+start_sshd
 probe="$ROOT/e2e/tests/packages/handover.py"
 python3 "$probe" serve 198.51.100.1 &
 

@@ -38,7 +38,7 @@ boot() {
   ip netns exec "$name" nft "table inet wall { chain in { type filter hook input priority 0; iifname != eth0 accept;
     ct state established,related accept; $open drop; }; }"
 
-  mkdir -p "$name"/{root,changes,work} "/sys/fs/cgroup/$name"
+  mkdir -p "$name"/{root,changes,work}
   mount -t overlay overlay -o "lowerdir=$DEBIAN,upperdir=$name/changes,workdir=$name/work" "$name/root"
   echo "$name" >"$etc/hostname"
   cp hosts "$etc/hosts"
@@ -49,6 +49,12 @@ boot() {
   ln -s /dev/null "$etc/systemd/system/systemd-networkd-wait-online.service"
   chroot "$name/root" useradd --create-home admin
   printf 'admin ALL=(ALL) NOPASSWD: ALL\nDefaults !fqdn, env_keep += SELVEDGE_ACME_DIRECTORY\n' >"$etc/sudoers.d/admin"
+  power_on "$name"
+}
+
+power_on() {
+  local name=$1
+  mkdir "/sys/fs/cgroup/$name"
   (echo $BASHPID >"/sys/fs/cgroup/$name/cgroup.procs" &&
     exec "$TOOLS/nspawn/run" --quiet --boot --directory "$name/root" --machine "$name" --register=no --keep-unit --console=pipe \
       --network-namespace-path "/run/netns/$name" --capability=CAP_NET_ADMIN --resolv-conf=off --link-journal=no \
@@ -66,6 +72,29 @@ on() {
 }
 
 pull_the_plug() { echo 1 >"/sys/fs/cgroup/$1/cgroup.kill"; }
+
+power_cycle() {
+  pull_the_plug "$1"
+  eventually 'populated 0' cat "/sys/fs/cgroup/$1/cgroup.events"
+  find "/sys/fs/cgroup/$1" -depth -type d -exec rmdir {} +
+  power_on "$1"
+}
+
+# enrol MACHINE KIND TARGET [OPTIONS]
+enrol() {
+  expect "$2@" on access "sudo selvedge key create --kind $2 --target $3"
+  expect 'is running' on "$1" "sudo selvedge join $(grep -om 1 "$2@[^ ]*" <<<"$said") ${4:-}"
+}
+
+# An ssh server on 198.51.100.1 that admits root with the file `key`.
+start_sshd() {
+  mkdir /run/sshd
+  printf 'root:x:0:0::/run/sshd:/bin/sh\nsshd:x:65533:65534::/run/sshd:/bin/false\n' >passwd
+  mount --bind passwd /etc/passwd
+  ssh-keygen -qt ed25519 -N '' -f key
+  "$TOOLS/sshd/run" -De -f /dev/null -h "$PWD/key" -o ListenAddress=198.51.100.1 -o LogLevel=verbose \
+    -o StrictModes=no -o AuthorizedKeysFile="$PWD/key.pub" &>sshd.log &
+}
 
 # browse MACHINE passkey|password USER URL
 browse() {
