@@ -45,6 +45,7 @@ pub mod revocations;
 pub mod sessions;
 #[cfg(test)]
 mod tests;
+pub mod updates;
 pub mod usage;
 pub mod user_export;
 

@@ -688,7 +688,8 @@ pub struct ExportGap {
     pub from: u64,
     /// Last missing record; `None` if the end of the stream cannot be read.
     pub upto: Option<u64>,
-    /// `deleted` by retention, `broken` on disk, `lost` with the broker that wrote them, or `rejected` by the receiver.
+    /// `deleted` by retention, `broken` on disk, `lost` with the broker that wrote them, `rejected` by the receiver,
+    /// or `skipped` because of its `start`.
     pub why: String,
 }
 

@@ -8,21 +8,22 @@ use std::process::Command;
 
 /// Each crate by its folder, and the crates directly below it. It may use those and all that they may use, and no other, in
 /// tests and build scripts too.
-const ARROWS: [(&str, &[&str]); 30] = [
+const ARROWS: [(&str, &[&str]); 31] = [
     ("types", &[]),
     ("proto", &[]),
     ("acme", &["proto", "types"]),
+    ("update", &["types"]),
     ("domain", &["types"]),
     ("api", &["domain"]),
     ("storage", &["types"]),
     ("cluster", &["domain", "storage", "proto"]),
-    ("broker/core", &["cluster"]),
+    ("broker/core", &["cluster", "update"]),
     ("broker/audit", &["broker/core", "api"]),
     ("broker/edge", &["broker/audit"]),
     ("broker/web", &["broker/edge", "acme"]),
     ("broker/console", &["broker/web"]),
     ("broker", &["broker/console"]),
-    ("link", &["proto", "types"]),
+    ("link", &["proto", "types", "update"]),
     ("connector", &["link"]),
     ("kubernetes", &["link"]),
     ("session", &["link"]),
@@ -33,7 +34,7 @@ const ARROWS: [(&str, &[&str]); 30] = [
     ("demo/launcher", &[]),
     ("demo", &["demo/launcher", "broker/audit", "storage", "proto"]),
     ("cli", &["broker", "client", "gateway", "portal", "agent", "kubernetes", "chaos"]),
-    ("e2e", &["demo/launcher", "proto"]),
+    ("e2e", &["demo/launcher", "proto", "update"]),
     ("chaos", &["demo", "domain"]),
     ("chaos/fuzz", &[]),
     ("chaos/simulation", &["chaos", "broker", "session", "connector"]),

@@ -460,7 +460,7 @@ fn http(pin: Pin) -> Result<reqwest::ClientBuilder, Error> {
     let tls = tls::pinned_web_client(pin, &tls::system_time())?;
     // Without the comment, brokers leave out the fields that earlier releases cannot read.
     let agent =
-        format!("selvedge/{} (cluster version {})", env!("CARGO_PKG_VERSION"), selvedge_domain::decide::VERSION);
+        format!("selvedge/{} (cluster version {})", selvedge_types::version(), selvedge_domain::decide::VERSION);
     Ok(http_client::through_proxies(tls)
         .user_agent(agent)
         .https_only(true)

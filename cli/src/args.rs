@@ -35,7 +35,8 @@ Exit codes:
 
 /// Self-hosted zero trust network access (ZTNA) for users and workloads.
 #[derive(Debug, Parser)]
-#[command(name = "selvedge", version, propagate_version = true, max_term_width = 110, after_help = EXIT_CODES)]
+#[command(name = "selvedge", version = selvedge_types::version(), propagate_version = true)]
+#[command(max_term_width = 110, after_help = EXIT_CODES)]
 pub struct Args {
     #[command(flatten)]
     pub global: Global,
@@ -153,6 +154,9 @@ pub enum Command {
     /// Create, list and verify encrypted backups
     #[command(subcommand, alias = "backups")]
     Backup(backup::Command),
+    /// Show every machine's version, and roll out a new one
+    #[command(aliases = ["updates", "upgrade"])]
+    Update(crate::command::update::Args),
     /// Show, renew or rotate the certificate authority (CA)
     #[command(subcommand)]
     Ca(crate::command::ca::Command),

@@ -38,7 +38,7 @@ pub(crate) struct Build {
 impl Build {
     /// The build of this broker.
     pub(crate) fn own() -> Self {
-        Self { version: VERSION, name: env!("CARGO_PKG_VERSION").to_owned() }
+        Self { version: VERSION, name: selvedge_types::version().to_owned() }
     }
 
     /// A reported build; one that reports no version supports the first.

@@ -1,7 +1,7 @@
 # Renders a machine's boot script. The modules for each cloud use this one.
 
 variable "binary_url" {
-  description = "HTTPS URL of the selvedge binary for x86-64"
+  description = "HTTPS URL of the selvedge binary for the machine's architecture"
   type        = string
 
   validation {

@@ -233,7 +233,7 @@ impl End {
         Hello {
             protocol_min: PROTOCOL.0,
             protocol_max: PROTOCOL.1,
-            build: env!("CARGO_PKG_VERSION").to_owned(),
+            build: selvedge_types::version().to_owned(),
             features: [
                 "hop-raw",
                 feature::DIALLED_ADDRESS,

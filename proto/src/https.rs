@@ -186,7 +186,8 @@ impl Connection {
             }
             Err(failure) => {
                 let source = failure.into_error();
-                let may_need_proxy = Proxy::of(&address).is_none() && source.kind() != io::ErrorKind::ConnectionRefused;
+                let may_need_proxy =
+                    Proxy::known(&address).is_none() && source.kind() != io::ErrorKind::ConnectionRefused;
                 return Err(Error::Unreachable { address: web.to_owned(), may_need_proxy, source });
             }
         };
@@ -221,10 +222,10 @@ fn not_pinned(address: String, source: io::Error) -> Error {
 
 /// Returns true if the server's certificate was rejected for a reason other than its validity period.
 fn is_untrusted(error: &io::Error) -> bool {
-    use rustls::CertificateError::{ExpiredContext, NotValidYetContext};
+    use rustls::CertificateError::{Expired, ExpiredContext, NotValidYetContext};
     match tls_error(error) {
         Some(rustls::Error::InvalidCertificate(why)) => {
-            !matches!(why, ExpiredContext { .. } | NotValidYetContext { .. })
+            !matches!(why, Expired | ExpiredContext { .. } | NotValidYetContext { .. })
         }
         _ => false,
     }

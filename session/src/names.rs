@@ -120,7 +120,7 @@ impl Client {
         };
         let brokers = list.iter().flat_map(|list| &list.brokers).flat_map(|broker| [&broker.edge, &broker.web]);
         let mut all: Vec<String> = brokers.chain(self.0.options.via.values()).cloned().collect();
-        all.extend(all.iter().find_map(|address| Proxy::of(address)).map(|proxy| proxy.address().to_owned()));
+        all.extend(all.iter().find_map(|address| Proxy::known(address)).map(|proxy| proxy.address().to_owned()));
         all
     }
 }

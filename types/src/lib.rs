@@ -10,6 +10,7 @@ pub mod networks;
 pub mod open_path;
 mod place;
 pub mod printable;
+mod release_version;
 mod row;
 mod sha256;
 pub mod target;
@@ -17,6 +18,7 @@ mod version;
 
 pub use backoff::Backoff;
 pub use place::Place;
+pub use release_version::{InvalidVersion, Version};
 pub use row::{JournalRow, RowChange};
 pub use sha256::sha256;
 pub use version::version;

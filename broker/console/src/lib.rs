@@ -66,6 +66,7 @@ mod team;
 #[cfg(test)]
 mod tests;
 mod trials;
+mod updates;
 mod visitor;
 mod why;
 
@@ -165,6 +166,7 @@ fn live_pages() -> Vec<Route> {
         route("/console/requests", get(requests::page)),
         route("/console/sessions", get(sessions::page)),
         route("/console/start", get(start::page)),
+        route(updates::PATH, get(updates::page)),
     ]
 }
 

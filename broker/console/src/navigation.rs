@@ -78,6 +78,7 @@ const GROUPS: &[(&str, &[Section])] = &[
             ("/console/administrators", "Administrators", Shown::With(Table::Delegation)),
             // Every cluster starts with the owner's token.
             ("/console/credentials", "Tokens", Shown::If(|state| state.count(Table::Token) > 1)),
+            (crate::updates::PATH, "Updates", Shown::With(Table::UpdatePlan)),
             (crate::ca::PATH, "Certificate authority", Shown::Folded),
             ("/console/organisation", "Organisation", Shown::Folded),
         ],

@@ -394,6 +394,7 @@ impl Broker {
             site: web::Site {
                 acme: config.acme.clone(),
                 packages: config.web.packages.clone(),
+                release_cache: config.data_dir.join("releases"),
                 websocket: config.web.websocket,
                 is_behind_web_server: config.listen_local.is_some(),
                 reached: Arc::default(),
@@ -418,17 +419,21 @@ impl Broker {
         let alerts = web::alerts::watch(context.clone(), config.node_dir(), is_test);
         tasks.spawn(stop.clone().run_until_cancelled_owned(alerts));
         tasks.spawn(stop.clone().run_until_cancelled_owned(web::ca::drive(context.clone())));
+        tasks.spawn(stop.clone().run_until_cancelled_owned(web::updates::drive(context.clone())));
         tasks.spawn(stop.clone().run_until_cancelled_owned(web::alerts::record_availability(context.clone())));
         if home.roles.contains(&BrokerRole::Web) {
             let interval = if is_test { TEST_CHECK_INTERVAL } else { login::CHECK_INTERVAL };
             tasks.spawn(web::backup::schedule(context.clone(), config.backup_source(&sources.file), stop.clone()));
             tasks.spawn(login::recheck(context.clone(), interval, stop.clone()));
+            tasks.spawn(stop.clone().run_until_cancelled_owned(web::mirror_releases(context.clone())));
         }
         let reload =
             Arc::new(Reload::new(sources, set_log, loaded.shown, edge.clone(), log.clone(), certificates.clone()));
         tasks.spawn(context.totals.clone().run(cluster.clone(), config.name.clone(), stop.clone()));
         tasks.spawn(web::notify::run(context.clone(), stop.clone()));
         tasks.spawn(web::record_overload(context.clone(), stop.clone()));
+        let updater = web::update_broker(context.clone(), config.data_dir.clone());
+        tasks.spawn(stop.clone().run_until_cancelled_owned(updater));
         let serve =
             |certificates| web::Web::serve(context, selvedge_broker_console::console(), listeners.web, certificates);
         let web = certificates.map(serve);

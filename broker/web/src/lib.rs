@@ -36,6 +36,7 @@ mod spelling;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+pub mod updates;
 
 use std::sync::{Arc, OnceLock};
 
@@ -57,6 +58,7 @@ use server::{input, limit, listener, metrics, problem, router};
 pub use ask::{AdminService, Hook};
 pub use auth::Need;
 pub use bearer::{DIRECTORY_PREFIX, EnrolSecret, TOKEN_PREFIX, new_secret, sha256};
+pub use download::{mirror_releases, update_broker};
 pub use limit::{CALLERS_MAX, REQUESTS_PER_CALLER_MAX};
 pub use listener::{
     CONNECTIONS_MAX, CONNECTIONS_PER_PREFIX_MAX, HANDSHAKE_TIMEOUT, HEADER_TIMEOUT, STREAMS_PER_CONNECTION_MAX, Source,
@@ -111,6 +113,7 @@ pub struct Context {
     imports: api::import_progress::Imports,
     public: Arc<server::acme::Public>,
     downloads: download::Slots,
+    release_status: download::ReleaseStatus,
     /// Password hashes that are computed at a time.
     hashers: Arc<Semaphore>,
     limiter: limit::Limiter,
@@ -138,6 +141,8 @@ pub struct Site {
     pub acme: Option<selvedge_acme::Settings>,
     /// The folder with packages to download.
     pub packages: std::path::PathBuf,
+    /// The folder for copies of releases from other brokers and from the source URL.
+    pub release_cache: std::path::PathBuf,
     /// Connections to the edge and to the web listener may come inside WebSockets.
     pub websocket: bool,
     /// A web server has the public port.
@@ -207,6 +212,7 @@ impl Context {
             imports: Default::default(),
             built_in_portal: parking_lot::Mutex::default(),
             downloads: download::Slots::default(),
+            release_status: download::ReleaseStatus::default(),
             hashers: Arc::new(Semaphore::new(login::HASHERS_MAX)),
             overload: edge.as_ref().map_or_else(Arc::default, |edge| edge.overload().clone()),
             shed: parking_lot::Mutex::default(),

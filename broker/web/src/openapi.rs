@@ -32,7 +32,7 @@ pub fn document() -> OpenApi {
         paths.merge(described.paths);
     }
     OpenApiBuilder::new()
-        .info(InfoBuilder::new().title("Selvedge").version(env!("CARGO_PKG_VERSION")).build())
+        .info(InfoBuilder::new().title("Selvedge").version(selvedge_types::version()).build())
         .paths(paths)
         .components(Some(components.build()))
         .security(Some([SecurityRequirement::new("token", Vec::<String>::new())]))

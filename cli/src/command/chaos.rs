@@ -129,7 +129,7 @@ async fn run_all(args: Run) -> anyhow::Result<ExitCode> {
     let runs = futures::stream::iter(jobs).buffered(args.jobs.into()).try_collect().await?;
     let words = std::env::args().skip(1).chain(args.seed.is_none().then(|| format!("--seed {seed}")));
     let repeat = format!("selvedge {}", words.collect::<Vec<_>>().join(" "));
-    let report = Report { build: env!("CARGO_PKG_VERSION"), isolation, repeat, runs };
+    let report = Report { build: selvedge_types::version(), isolation, repeat, runs };
     report.files()?.iter().try_for_each(|(name, text)| write(&out.join(name), text))?;
     output::result("report", &report);
     let violations: usize = report

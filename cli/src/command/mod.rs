@@ -74,6 +74,7 @@ mod signers;
 mod simulate;
 pub mod status;
 pub mod suggest;
+pub mod update;
 pub mod user;
 #[cfg(feature = "broker")]
 pub mod verify;
@@ -159,10 +160,11 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Whoami(args) => status::whoami(args, &global).await,
         Command::Runbook { code } => runbook::run(&code),
         Command::Version => {
-            output::result("version", env!("CARGO_PKG_VERSION"));
-            output::line(concat!("selvedge ", env!("CARGO_PKG_VERSION"))).map(|()| ExitCode::SUCCESS)
+            output::result("version", selvedge_types::version());
+            output::line(format_args!("selvedge {}", selvedge_types::version())).map(|()| ExitCode::SUCCESS)
         }
         Command::Backup(command) => backup::run(command, &global).await,
+        Command::Update(args) => update::run(args, &global).await,
         Command::Ca(command) => ca::run(command, &global).await,
         Command::Health(args) => health::run(args, &global).await,
         Command::Explain(args) => explain::explain(args, &global).await,

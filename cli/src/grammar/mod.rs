@@ -18,7 +18,7 @@ const GROUPS: [(&str, &str); 7] = [
     ("MONITORING AND AUDIT", "health channel audit receiver events path discover flows"),
     (
         "INFRASTRUCTURE",
-        "connector broker cluster backup ca config gateway agent portal workload key join-rule kubernetes revoke",
+        "connector broker cluster backup update ca config gateway agent portal workload key join-rule kubernetes revoke",
     ),
     ("CONFIGURATION AS CODE", "apply diff get rename delete revision import suggest"),
     ("OTHER", "context container version completions manual demo tour chaos"),

@@ -24,6 +24,7 @@ mod set_aside;
 #[cfg(feature = "broker")]
 mod setup;
 mod token;
+pub mod update;
 #[cfg(feature = "broker")]
 mod welcome;
 

@@ -171,7 +171,7 @@ pub async fn files(subject: Result<&Subject, String>, targets: &[String]) -> Vec
     if let Some(missing) = selvedge_proto::congestion::MissingBbr::find() {
         files.push(("congestion.txt", format!("{missing} (SE0423): {}\n", missing.remedy())));
     }
-    files.push(("version.txt", format!("selvedge {}\n", env!("CARGO_PKG_VERSION"))));
+    files.push(("version.txt", format!("selvedge {}\n", selvedge_types::version())));
     match subject {
         Ok(subject) => {
             let status = subject.status().await;

@@ -128,7 +128,7 @@ struct Tour {
 
 /// Builds the world and runs the steps in it: those in `only`, or all if that is empty.
 pub async fn walk(home: &Home, only: &[usize]) -> anyhow::Result<ExitCode> {
-    say(&format!("selvedge {} on {}", env!("CARGO_PKG_VERSION"), machine()));
+    say(&format!("selvedge {} on {}", selvedge_types::version(), machine()));
     let mut seats =
         vec![("denied".to_owned(), DENIED, Region::Frankfurt), (BILLING.to_owned(), BILLING, Region::Virginia)];
     seats.push((super::laptop::LAPTOP.to_owned(), ALLOWED, Region::Frankfurt));

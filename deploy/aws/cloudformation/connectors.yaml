@@ -223,6 +223,8 @@ Resources:
                 RestrictSUIDSGID=yes
                 SystemCallArchitectures=native
                 SystemCallFilter=@system-service
+                # An old systemd does not know newer calls, such as pidfd_open, and would kill the process.
+                SystemCallErrorNumber=ENOSYS
 
                 [Install]
                 WantedBy=multi-user.target

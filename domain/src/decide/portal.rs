@@ -131,7 +131,7 @@ pub(super) fn share_challenge(draft: &mut Draft, share: &ShareChallenge) -> Resu
 mod tests {
     use super::*;
     use crate::command::{Actor, Apply, ApplyPut, Body, LogIn, LogInOn, LogOut, Revoke, Subject, UserFields};
-    use crate::decide::epoch::BeginEpoch;
+    use crate::decide::BeginEpoch;
     use crate::limits::BROWSER_LOGINS_MAX;
     use crate::rows::{Browser, Directory, EnrolKind, Login};
     use crate::spec::{Key, Kind};

@@ -83,6 +83,7 @@ mod theft;
 mod three_brokers;
 mod token_issuer;
 mod up;
+mod update_console;
 mod vendors;
 mod web_server;
 mod why;

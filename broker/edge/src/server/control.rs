@@ -251,7 +251,7 @@ fn own_hello(edge: &Edge, state: &State, stream: u64) -> Hello {
     Hello {
         protocol_min: *PROTOCOL.start(),
         protocol_max: *PROTOCOL.end(),
-        build: env!("CARGO_PKG_VERSION").into(),
+        build: selvedge_types::version().into(),
         role: Kind::Broker.as_str().into(),
         position: Some(told::position(state.position())),
         stream,

@@ -124,6 +124,7 @@ pub(crate) fn of_cluster(context: &Context, state: &Applied, status: &Status) ->
     findings.extend(certificates(state, &fleet, context.anchors.trust_domain(), status.now_ms));
     findings.extend(builds::findings(context, state, status));
     findings.extend(policies(state));
+    findings.extend(crate::updates::findings(state));
     findings.extend(access_health::findings(context, state, status));
     let (of_networks, mut notes) = network_health::examine(context, state);
     findings.extend(of_networks);

@@ -64,6 +64,7 @@ mod surprises;
 mod talk;
 mod totals;
 mod unresolved;
+mod updates;
 pub mod usage;
 pub mod user_export;
 mod web_surprises;
@@ -113,6 +114,12 @@ pub(super) fn routes() -> Vec<Described> {
         local(entry(Read, routes!(backups::list))),
         entry(Manage, routes!(backups::create)),
         entry(Own, routes!(backups::set_key)),
+        entry(Read, routes!(updates::status::show)),
+        entry(Manage, routes!(updates::start)),
+        entry(Manage, routes!(updates::configure)),
+        entry(Manage, routes!(updates::pause)),
+        entry(Manage, routes!(updates::resume)),
+        entry(Manage, routes!(updates::turn_off)),
         entry(Read, routes!(ca::show)),
         entry(Read, routes!(ca::export)),
         entry(Read, routes!(ca::csr)),

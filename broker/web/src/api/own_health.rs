@@ -37,6 +37,7 @@ pub(crate) fn findings(context: &Context) -> Vec<Finding> {
     let broker = &*state.broker(status.node).map(|broker| broker.name).unwrap_or_default();
     let mut findings = receivers(&state, &context.exporter, broker, status.now_ms);
     findings.extend(crate::notify::findings(context, broker));
+    findings.extend(context.release_status.findings.lock().iter().cloned());
     findings.extend(crate::ca::health::root_key_finding(context, broker));
     if let Some(skew) = selvedge_cluster::Skew::of(context.cluster.now_ms(), context.cluster.wall_ms()) {
         findings.push(Finding::new("clock_skew", broker, skew.message(broker), skew.next()));

@@ -34,13 +34,13 @@ use tokio_util::sync::CancellationToken;
 use crate::Context;
 pub(crate) use destination::Destination;
 use destination::Settings;
-use error::Error;
-pub(crate) use error::QueueError;
+pub(crate) use error::{Error, QueueError};
 pub(crate) use lettre::Address;
 pub(crate) use mailer::{address_of, has_mail, mail};
 pub(crate) use message::Message;
 pub(crate) use selvedge_broker_audit::chat::Link;
 pub(crate) use status::{findings, views};
+pub(crate) use webhook::route;
 
 /// Time limit for one attempt; shorter than the CLI waits for a test.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);

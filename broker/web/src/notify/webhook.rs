@@ -66,7 +66,11 @@ impl Webhook {
 }
 
 /// The proxy to use, and the checked addresses for a direct connection.
-async fn route(host: &str, port: u16, proxy_names: &[String]) -> Result<(Option<Proxy>, Vec<SocketAddr>), Error> {
+pub(crate) async fn route(
+    host: &str,
+    port: u16,
+    proxy_names: &[String],
+) -> Result<(Option<Proxy>, Vec<SocketAddr>), Error> {
     let address = format!("{host}:{port}");
     let proxy = Proxy::of(&address);
     if proxy.is_some() && proxy_names.iter().any(|name| name.eq_ignore_ascii_case(host)) {

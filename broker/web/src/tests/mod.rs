@@ -13,6 +13,7 @@ mod read;
 mod readmission;
 mod renew;
 mod roles;
+mod update_routes;
 
 use std::convert::Infallible;
 
