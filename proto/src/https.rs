@@ -166,9 +166,8 @@ impl Connection {
         untrusted: impl FnOnce(String, io::Error) -> Error,
     ) -> Result<Self, Error> {
         let has_port = web.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-        let url = Url::parse(&format!("https://{web}{path}"))
-            .ok()
-            .filter(|_| has_port && !web.contains(['/', '@', '?', '#']));
+        let url =
+            Url::parse(&format!("https://{web}/")).ok().filter(|_| has_port && !web.contains(['/', '@', '?', '#']));
         let url = url.ok_or_else(|| Error::Address(web.to_owned()))?;
         let address = format!("{}:{}", url.host_str().unwrap_or_default(), url.port().unwrap_or(443));
         let name = tls::server_name_of(&address).map_err(|_| Error::Address(web.to_owned()))?;
