@@ -6,6 +6,7 @@ use reqwest::StatusCode;
 use selvedge_types::Backoff;
 
 use super::{Delivery, Job};
+use crate::Exporter;
 use crate::encode::Message;
 use crate::export::{Error, RETRY_MAX, RETRY_MIN, Transport as _};
 use crate::metrics;
