@@ -43,12 +43,14 @@ pub enum Error {
     NoResponse,
     #[error("the package manager holds `selvedge` at its version: remove the hold, or skip this machine")]
     Held,
+    #[error("the new version depends on the package `{0}`: install or upgrade that first")]
+    Dependency(String),
     #[error("the package manager is busy")]
     Busy,
     #[error("another installer is running")]
     AlreadyRunning,
-    #[error("{0} stopped after it requested the update")]
-    Stopped(&'static str),
+    #[error("{0} was stopped during the update")]
+    Stopped(String),
     #[error("`{command}` failed: {output}")]
     Command { command: String, output: String },
     #[error("the new program does not start: {0}")]
@@ -63,6 +65,9 @@ pub enum Error {
     Unreachable,
     #[error("the installer was interrupted before it finished")]
     Interrupted,
+    /// The message of an error from before an interruption.
+    #[error("{0}")]
+    Recorded(String),
     #[error("the program was replaced or removed by someone else during the update")]
     Replaced,
     #[error("the update could not be completed or undone, so install the package by hand: {0}")]

@@ -19,6 +19,8 @@ use crate::{Error, Manifest, Offer, Progress, Role, Source, Stage, Status, Unsup
 const ROUNDS: usize = 5;
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 const INSTALLER_TIMEOUT: Duration = Duration::from_secs(60);
+/// An offer also disappears during a reconnection or an election, which should not restart a download.
+const WITHDRAWAL_GRACE: Duration = Duration::from_secs(30);
 const BUSY_POLL: Duration = Duration::from_millis(500);
 const IDLE_POLL: Duration = Duration::from_secs(10);
 
@@ -50,7 +52,7 @@ impl Updater {
         }
     }
 
-    /// Sets the current offer. Withdrawing it cancels a download, but not an installation.
+    /// Sets the current offer. No installation begins without it, but one that has begun continues.
     pub fn offer(&self, offer: Option<Offer>) {
         set(&self.offer, offer);
     }
@@ -120,18 +122,37 @@ impl Updater {
         tracing::info!(version = %offer.version, "downloading an update");
         self.status.send_modify(|status| status.progress = Some(Progress::at(offer, Stage::Downloading)));
         service.remove_downloads(|_| true);
-        let mut offers = self.offer.subscribe();
-        let withdrawn = async { offers.wait_for(|current| current.as_ref() != Some(offer)).await.is_ok() };
-        let is_complete = tokio::select! {
-            result = service.download(source, &offer.version) => result.map(|()| true)?,
-            _ = withdrawn => false,
+        let downloaded = async {
+            let result = service.download(source, &offer.version).await;
+            self.wait_for_offer(|current| current == Some(offer)).await;
+            result
         };
-        if !is_complete || self.offer.borrow().as_ref() != Some(offer) {
+        let is_due = tokio::select! {
+            result = downloaded => result.map(|()| true)?,
+            () = self.withdrawn(offer) => false,
+        };
+        if !is_due {
             service.remove_downloads(|_| true);
             return Ok(());
         }
         self.status.send_modify(|status| status.progress = Some(Progress::at(offer, Stage::Installing)));
         service.request(offer).await
+    }
+
+    /// Returns once `offer` has been replaced, or has been absent for the grace period.
+    async fn withdrawn(&self, offer: &Offer) {
+        loop {
+            self.wait_for_offer(|current| current != Some(offer)).await;
+            let _ = timeout(WITHDRAWAL_GRACE, self.wait_for_offer(|current| current.is_some())).await;
+            if self.offer.borrow().as_ref() != Some(offer) {
+                return;
+            }
+        }
+    }
+
+    async fn wait_for_offer(&self, is_awaited: impl Fn(Option<&Offer>) -> bool) {
+        // Cannot fail: `self` has the sender.
+        let _ = self.offer.subscribe().wait_for(|current| is_awaited(current.as_ref())).await;
     }
 }
 

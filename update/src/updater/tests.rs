@@ -124,13 +124,28 @@ async fn a_withdrawn_offer_cancels_the_download_and_can_return() {
     let steps = async {
         fixture.reaches(Stage::Downloading).await;
         fixture.updater.offer(None);
-        sleep(BUSY_POLL).await;
+        sleep(WITHDRAWAL_GRACE + BUSY_POLL).await;
         assert_eq!(*fixture.updater.status().borrow(), Status::default());
         assert_eq!(fixture.files(), [RUNNING]);
         fixture.updater.offer(Some(offer()));
         fixture.reaches(Stage::Downloading).await;
     };
     fixture.during(steps).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_brief_withdrawal_delays_the_request_but_keeps_the_download() {
+    let fixture = Fixture::new(|round| if round == 0 { cut() } else { body("package") });
+    let steps = async {
+        fixture.reaches(Stage::Downloading).await;
+        fixture.updater.offer(None);
+        sleep(WITHDRAWAL_GRACE / 2).await;
+        assert!(fixture.files().iter().all(|name| name != REQUEST));
+        fixture.updater.offer(Some(offer()));
+        fixture.reaches(Stage::Installing).await;
+    };
+    fixture.during(steps).await;
+    assert_eq!(fixture.downloads.load(Ordering::Relaxed), 2);
 }
 
 #[tokio::test(start_paused = true)]

@@ -7,8 +7,9 @@ use std::io::{self, ErrorKind, Read as _, Take};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, Dir, Mode, OFlags, openat, unlinkat};
+use rustix::fs::{AtFlags, Dir, Mode, OFlags, openat, renameat, unlinkat};
 use rustix::io::Errno;
+use rustix::time::{ClockId, clock_gettime};
 use serde::de::DeserializeOwned;
 
 use super::files;
@@ -41,7 +42,11 @@ impl Inbox {
         };
         let request = path.join(REQUEST);
         let removed = match unlinkat(&inbox.dir, REQUEST, AtFlags::empty()) {
-            Err(Errno::ISDIR) => unlinkat(&inbox.dir, REQUEST, AtFlags::REMOVEDIR),
+            // Root does not walk a tree that the service controls.
+            Err(Errno::ISDIR) => {
+                let now = clock_gettime(ClockId::Realtime);
+                renameat(&inbox.dir, REQUEST, &inbox.dir, format!("invalid-{}-{}", now.tv_sec, now.tv_nsec))
+            }
             removed => removed,
         };
         removed.map_err(Error::io("remove", &request))?;

@@ -19,6 +19,8 @@ const EARLIER_RESULTS_MAX: usize = 16;
 pub(super) struct Journal {
     pub(super) offer: Offer,
     pub(super) is_client: bool,
+    /// Why the switch back began, if the release was at fault.
+    pub(super) failure: Option<String>,
     pub(super) recoveries: u32,
     #[serde(flatten)]
     pub(super) phase: Phase,

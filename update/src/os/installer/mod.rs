@@ -53,8 +53,10 @@ struct Installer<'a> {
 
 impl Installer<'_> {
     fn run(&self) -> Result<(), Error> {
-        if let Some(journal) = self.load_journal()? {
-            self.recover(journal)?;
+        match self.load_journal() {
+            Ok(Some(journal)) => self.recover(journal)?,
+            Ok(None) => {}
+            Err(cause) => self.abandon(cause)?,
         }
         for role in ROLES {
             match Inbox::take_request(&self.installation.inbox(role)) {
@@ -79,13 +81,26 @@ impl Installer<'_> {
                 self.tolerate(self.restore(trial));
                 Err(Error::NeedsRepair(Box::new(Error::Interrupted)))
             }
-            Phase::Trial(trial) | Phase::Back(trial) => Err(self.switch_back(&journal, trial, Error::Interrupted)?),
-            Phase::Commit(trial) => match self.resume_commit(&journal.offer.version) {
+            Phase::Trial(trial) | Phase::Back(trial) => {
+                let cause = journal.failure.clone().map_or(Error::Interrupted, Error::Recorded);
+                Err(self.switch_back(&journal, trial, cause)?)
+            }
+            Phase::Commit(trial) => match self.resume_commit(&journal.offer.version, trial) {
                 Ok(()) => Ok(()),
                 Err(cause) => Err(self.undo_commit(&journal, trial, cause)?),
             },
         };
         self.finish(&journal, outcome)
+    }
+
+    /// Without a readable journal, neither direction is known to be safe. The previous program stays for the administrator.
+    fn abandon(&self, cause: Error) -> Result<(), Error> {
+        let error = Error::NeedsRepair(Box::new(cause));
+        self.system.log(&error.to_string());
+        if let Some(open) = self.installation.results().into_iter().find(|it| it.stage == Stage::Installing) {
+            self.record(Progress::stopped(&Offer { version: open.version, attempt: open.attempt }, &error))?;
+        }
+        files::remove(&self.work())
     }
 
     fn handle(&self, role: Role, inbox: &Inbox, offer: Offer) -> Result<(), Error> {
@@ -97,7 +112,8 @@ impl Installer<'_> {
             inbox.remove_downloads();
             return Ok(());
         }
-        let journal = Journal { offer, is_client: role == Role::Client, recoveries: 0, phase: Phase::Verify };
+        let journal =
+            Journal { offer, is_client: role == Role::Client, failure: None, recoveries: 0, phase: Phase::Verify };
         let prepared = self.prepare(role, inbox, &journal);
         inbox.remove_downloads();
         let outcome = match prepared {

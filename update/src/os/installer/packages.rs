@@ -32,18 +32,20 @@ pub(super) fn lock(format: Format) -> Result<Option<File>, Error> {
 }
 
 pub(super) fn check(format: Format, package: &Path) -> Result<(), Error> {
-    let is_held = match format {
+    match format {
         Format::Deb => {
-            run(Command::new("dpkg-query").args(["--show", "--showformat=${Status}", "selvedge"]))?.starts_with("hold")
+            let status = run(Command::new("dpkg-query").args(["--show", "--showformat=${Status}", "selvedge"]))?;
+            if status.starts_with("hold") { Err(Error::Held) } else { check_dependencies(package) }
         }
         Format::Rpm => {
             run(Command::new("rpm").args(["--query", "selvedge"])).map_err(|_| Unsupported::NoPackage)?;
-            run(Command::new("rpm").args(["--upgrade", NO_OPENPGP, "--test"]).arg(package))?;
-            VERSION_LOCKS.iter().any(|path| fs::read_to_string(path).is_ok_and(|text| locks_version(&text)))
+            if VERSION_LOCKS.iter().any(|path| fs::read_to_string(path).is_ok_and(|text| locks_version(&text))) {
+                return Err(Error::Held);
+            }
+            run(Command::new("rpm").args(["--upgrade", NO_OPENPGP, "--test"]).arg(package)).map(drop)
         }
-        Format::Tar => false,
-    };
-    if is_held { Err(Error::Held) } else { Ok(()) }
+        Format::Tar => Ok(()),
+    }
 }
 
 pub(super) fn unpack(format: Format, package: &Path, dir: &Path) -> Result<(), Error> {
@@ -85,6 +87,18 @@ pub(super) fn install(installation: &Installation, package: &Path, unpacked: &Pa
             copy_tree(&unpacked.join("usr"), &installation.prefix)
         }
     }
+}
+
+/// dpkg notices a missing dependency only after it has replaced the files.
+fn check_dependencies(package: &Path) -> Result<(), Error> {
+    // apt recognises a file by its extension.
+    let deb = package.with_extension("deb");
+    files::link(package, &deb)?;
+    let plan = run(Command::new("apt-get")
+        .args(["--simulate", "--no-install-recommends", "--no-remove", "install"])
+        .arg(deb))?;
+    let mut names = plan.lines().filter_map(|line| line.strip_prefix("Inst ")?.split(' ').next());
+    names.find(|name| *name != "selvedge").map_or(Ok(()), |name| Err(Error::Dependency(name.to_owned())))
 }
 
 fn lock_file(path: &str) -> Result<File, Error> {

@@ -1,6 +1,6 @@
 //! Decides whether restarted services work as well as they did before.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
@@ -10,6 +10,8 @@ use crate::status::Running;
 use crate::{Error, Role, Version};
 
 const POLL: Duration = Duration::from_millis(500);
+/// A laptop that takes longer to connect has only just regained its network.
+const CLIENT_CONNECT_TIME: Duration = Duration::from_secs(10);
 const READY: &str = "ready";
 
 /// A service that was running when the trial began.
@@ -26,7 +28,7 @@ impl Installer<'_> {
     pub(super) fn survey(&self, requester: Role) -> Result<Vec<Service>, Error> {
         let mut units = self.system.active_units()?;
         if !units.iter().any(|unit| unit == requester.unit()) {
-            return Err(Error::Stopped(requester.unit()));
+            return Err(Error::Stopped(requester.unit().to_owned()));
         }
         units.sort_by_key(|unit| ROLES.iter().position(|role| role.unit() == unit).unwrap_or(ROLES.len()));
         let mut services = Vec::new();
@@ -39,30 +41,42 @@ impl Installer<'_> {
         Ok(services)
     }
 
-    /// Waits until the services are ready, on `version` if given, and are still ready after the stable period.
-    pub(super) fn wait_until_ready(&self, services: &[Service], version: Option<&Version>) -> Result<(), Error> {
+    /// Waits until the services are ready, on `version` if given, and stay ready for the stable period. Returns its start.
+    pub(super) fn wait_until_ready(&self, services: &[Service], version: Option<&Version>) -> Result<Instant, Error> {
         let settings = self.installation.settings()?;
         let stable = Duration::from_secs(settings.stable_s.into());
         let deadline = self.system.now() + Duration::from_secs(settings.ready_timeout_s.into());
         let pids = services.iter().map(|it| self.system.main_pid(&it.unit)).collect::<Result<Vec<_>, _>>()?;
-        let mut first_ready = None;
+        let mut ready_since: Option<Instant> = None;
         loop {
             let mut unready = None;
             for (service, &pid) in services.iter().zip(&pids) {
                 if pid.is_none() || self.system.main_pid(&service.unit)? != pid {
-                    return Err(Error::Exited(service.unit.clone()));
+                    // All units but the broker's have `Restart=always`, so they become inactive only on request.
+                    let unit = service.unit.clone();
+                    let is_stopped = unit != Role::Broker.unit() && self.system.is_inactive(&unit)?;
+                    return Err(if is_stopped { Error::Stopped(unit) } else { Error::Exited(unit) });
                 }
                 if let Some(status) = self.unready_status(service, pid, version)? {
                     unready = unready.or(Some(Error::NotReady { unit: service.unit.clone(), status }));
                 }
             }
             let now = self.system.now();
-            let is_stable = unready.is_none() && now >= *first_ready.get_or_insert(now) + stable;
+            ready_since = unready.is_none().then_some(ready_since.unwrap_or(now));
             match unready {
                 Some(error) if now >= deadline => return Err(error),
-                None if is_stable => return Ok(()),
+                None if ready_since.is_some_and(|since| now >= since + stable) => return Ok(now - stable),
                 _ => self.system.sleep(POLL),
             }
+        }
+    }
+
+    /// After a switch back: whether the previous version has trouble too, so that the new one is not to blame.
+    pub(super) fn is_outage(&self, services: &[Service], is_client: bool) -> bool {
+        let started = self.system.now();
+        match self.wait_until_ready(services, None) {
+            Ok(ready_since) => is_client && ready_since > started + CLIENT_CONNECT_TIME,
+            Err(error) => matches!(error, Error::NotReady { .. } | Error::Stopped(_)),
         }
     }
 

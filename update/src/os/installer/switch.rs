@@ -53,7 +53,7 @@ impl Installer<'_> {
         Ok(())
     }
 
-    pub(super) fn resume_commit(&self, version: &Version) -> Result<(), Error> {
+    pub(super) fn resume_commit(&self, version: &Version, trial: &Trial) -> Result<(), Error> {
         let deadline = self.system.now() + LOCK_TIMEOUT;
         let _lock = loop {
             match self.system.lock_packages() {
@@ -66,7 +66,14 @@ impl Installer<'_> {
             return Err(Error::Replaced);
         }
         self.system.unpack(&self.package(), &self.unpacked())?;
-        self.commit()
+        self.commit()?;
+        // After a reboot, the new program may have failed under the old units.
+        for unit in trial.services.iter().map(|service| &service.unit) {
+            if matches!(self.system.main_pid(unit), Ok(None)) && matches!(self.system.is_inactive(unit), Ok(false)) {
+                self.tolerate(self.system.restart(unit));
+            }
+        }
+        Ok(())
     }
 
     /// As [`Self::switch_back`], unless the package manager has replaced the program before it failed.
@@ -82,7 +89,9 @@ impl Installer<'_> {
     ///
     /// **Errors:** the old program is not back, and the journal must stay for the next run.
     pub(super) fn switch_back(&self, journal: &Journal, trial: &Trial, cause: Error) -> Result<Error, Error> {
-        self.tolerate(self.save_journal(&journal.at(Phase::Back(trial.clone()))));
+        let is_certain = !cause.is_temporary() && !matches!(cause, Error::Interrupted | Error::NotReady { .. });
+        let failure = is_certain.then(|| cause.to_string());
+        self.tolerate(self.save_journal(&Journal { failure, ..journal.at(Phase::Back(trial.clone())) }));
         self.system.log(&format!("switching back: {cause}"));
         self.restore(trial)?;
         self.tolerate(self.system.reload());
@@ -90,11 +99,12 @@ impl Installer<'_> {
             return Ok(replaced);
         }
         for service in &trial.services {
-            self.tolerate(self.system.restart(&service.unit));
+            if !matches!(&cause, Error::Stopped(unit) if *unit == service.unit) {
+                self.tolerate(self.system.restart(&service.unit));
+            }
         }
         self.tolerate(self.restart_latecomers(trial));
-        let is_outage = matches!(cause, Error::NotReady { .. })
-            && matches!(self.wait_until_ready(&trial.services, None), Err(Error::NotReady { .. }));
+        let is_outage = matches!(cause, Error::NotReady { .. }) && self.is_outage(&trial.services, journal.is_client);
         Ok(if is_outage { Error::Unreachable } else { cause })
     }
 

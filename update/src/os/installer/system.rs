@@ -10,6 +10,7 @@ use super::{ROLES, packages};
 use crate::installation::Installation;
 use crate::{Error, Role, Version};
 
+const STOP_POLL: Duration = Duration::from_millis(200);
 const VERSION_TIMEOUT: &str = "60s";
 
 /// Everything but files, so that tests can fail or kill the installer at each step.
@@ -24,6 +25,8 @@ pub(super) trait System {
     fn main_pid(&self, unit: &str) -> Result<Option<u32>, Error>;
     /// `ready` or `not ready: REASON`; empty for brokers and clients.
     fn status_text(&self, unit: &str) -> Result<String, Error>;
+    /// Waits while the unit is stopping. A failed unit is not inactive.
+    fn is_inactive(&self, unit: &str) -> Result<bool, Error>;
     fn reload(&self) -> Result<(), Error>;
     fn restart(&self, unit: &str) -> Result<(), Error>;
 
@@ -76,6 +79,15 @@ impl System for Systemd<'_> {
 
     fn status_text(&self, unit: &str) -> Result<String, Error> {
         run(Command::new("systemctl").args(["show", "--property=StatusText", "--value", unit]))
+    }
+
+    fn is_inactive(&self, unit: &str) -> Result<bool, Error> {
+        loop {
+            match run(Command::new("systemctl").args(["show", "--property=ActiveState", "--value", unit]))?.as_str() {
+                "deactivating" => self.sleep(STOP_POLL),
+                state => return Ok(state == "inactive"),
+            }
+        }
     }
 
     fn reload(&self) -> Result<(), Error> {

@@ -14,6 +14,7 @@ use crate::testing::{Signer, installation, put};
 use crate::{Error, Offer, Progress, Role, Version};
 
 pub(super) const OLD: &str = "1.0.0";
+const PROFILE: &str = "selvedge-client@work.service";
 const ROLE: Role = Role::Connector;
 
 struct Killed;
@@ -26,6 +27,7 @@ pub(super) struct Machine {
     /// The program that the package manager believes is installed.
     database: RefCell<String>,
     pub(super) restarts: Cell<u32>,
+    pub(super) has_profile: Cell<bool>,
     pub(super) is_offline: Cell<bool>,
     pub(super) package_error: Cell<Option<Error>>,
     steps_left: Cell<usize>,
@@ -46,6 +48,7 @@ impl Machine {
             process: RefCell::default(),
             database: RefCell::default(),
             restarts: Cell::new(0),
+            has_profile: Cell::new(false),
             is_offline: Cell::new(false),
             package_error: Cell::new(None),
             steps_left: Cell::new(usize::MAX),
@@ -156,16 +159,24 @@ impl System for Machine {
 
     fn active_units(&self) -> Result<Vec<String>, Error> {
         self.step();
-        Ok(vec![ROLE.unit().to_owned()])
+        let profile = self.has_profile.get().then_some(PROFILE);
+        Ok([ROLE.unit()].into_iter().chain(profile).map(str::to_owned).collect())
     }
 
-    fn main_pid(&self, _unit: &str) -> Result<Option<u32>, Error> {
+    fn main_pid(&self, unit: &str) -> Result<Option<u32>, Error> {
+        if unit == PROFILE && self.is_inactive(unit)? {
+            return Ok(None);
+        }
         let has_crashed = self.process.borrow().contains("crashes") && self.clock.get() > self.started.get();
         Ok(Some(self.restarts.get() + u32::from(has_crashed)))
     }
 
     fn status_text(&self, _unit: &str) -> Result<String, Error> {
         Ok(if self.process.borrow().contains("unhealthy") { "not ready: no firewall" } else { "ready" }.to_owned())
+    }
+
+    fn is_inactive(&self, _unit: &str) -> Result<bool, Error> {
+        Ok(self.process.borrow().contains("stopped"))
     }
 
     fn reload(&self) -> Result<(), Error> {

@@ -83,6 +83,14 @@ fn a_busy_package_manager_or_an_outage_only_postpones() {
 }
 
 #[test]
+fn a_client_that_its_user_stops_during_the_trial_stays_stopped() {
+    let machine = Machine::requesting("2.0.0 stopped");
+    machine.has_profile.set(true);
+    assert_stays(&machine, Stage::Postponed, "was stopped");
+    assert_eq!(machine.restarts.get(), 3);
+}
+
+#[test]
 fn a_kill_or_reboot_at_any_step_ends_on_one_working_version() {
     for program in [NEW, "2.0.0 crashes", "2.0.0 uninstallable"] {
         for reboots in [false, true] {
@@ -100,6 +108,12 @@ fn a_kill_or_reboot_at_any_step_ends_on_one_working_version() {
             }
         }
     }
+}
+
+#[test]
+fn a_kill_while_switching_back_keeps_the_reason() {
+    let machine = killed_at_each_step("2.0.0 crashes").find(|it| it.restarts.get() == 2).unwrap();
+    assert_stays(&machine, Stage::Failed, "did not start or keep running");
 }
 
 #[test]
@@ -123,8 +137,21 @@ fn switching_back_and_reporting_need_no_disk_space() {
 }
 
 #[test]
+fn a_damaged_journal_is_reported_and_does_not_block_the_next_attempt() {
+    let machine = killed_at_each_step(NEW).next().unwrap();
+    put(&machine.installer().journal(), "{");
+    assert_stays(&machine, Stage::Failed, "by hand");
+    machine.request(NEW, 2);
+    assert_eq!(machine.settle().stage, Stage::Updated);
+}
+
+#[test]
 fn a_request_that_does_not_count_is_removed_without_a_result() {
-    let faults: [Fault; 5] = [
+    let faults: [Fault; 6] = [
+        |it| {
+            fs::remove_file(it.inbox().join(REQUEST)).unwrap();
+            put(&it.inbox().join(REQUEST).join("file"), "");
+        },
         |it| put(&it.inbox().join(REQUEST), r#"{"version":"../2.0.0","attempt":1}"#),
         |it| replace_with_pipe(&it.inbox().join(REQUEST)),
         |it| replace_with_link(&it.inbox().join(REQUEST)),
