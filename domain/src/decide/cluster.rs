@@ -84,6 +84,7 @@ pub(super) fn raise_min_version(draft: &mut Draft, version: u32) -> Result<(), R
         draft.need_broker_role(BrokerRole::Voter)?;
     } else {
         draft.need(Permission::Own)?;
+        super::update::check_no_broker_updating(draft.state)?;
     }
     let cluster = draft.state.cluster().unwrap_or_default();
     // A build never decides a version newer than it supports: it stops before that, because the others may support it.
@@ -91,7 +92,6 @@ pub(super) fn raise_min_version(draft: &mut Draft, version: u32) -> Result<(), R
         return Err(invalid(format!("the version must be between {} and {VERSION}", cluster.version)));
     }
     if version != cluster.version {
-        super::update::check_no_broker_updating(draft.state)?;
         upgrade::raise(draft, cluster, version);
         if draft.state.has_version_4() && !is_rescue {
             leaver::check_has_owner(draft.state)?;

@@ -56,9 +56,9 @@ impl Planner<'_> {
         }
     }
 
-    /// Returns true if a machine is not skipped, and the canaries let it update.
+    /// Returns true if the canaries let a machine update.
     pub fn is_due(&self, plan: &UpdatePlan, machine: UpdateMachine) -> bool {
-        let Some(target) = plan.target_version().filter(|_| !plan.skipped.contains(&machine)) else { return false };
+        let Some(target) = plan.target_version() else { return false };
         match self.canary_gate(plan, &target) {
             Ok(Gate::Open) => true,
             Ok(Gate::Named(canaries)) => canaries.contains(&machine),
@@ -82,7 +82,13 @@ impl Planner<'_> {
         let left_ms = soak.since_ms.saturating_add(plan.soak_ms).saturating_sub(self.now_ms);
         let phase = match unhealthy {
             None if is_interrupted => SoakPhase::Healthy,
-            None if left_ms == 0 => SoakPhase::Passed,
+            None if left_ms == 0 => match soak.machines.first() {
+                // Laptops may be offline, but a version that cuts all of them off must not pass.
+                Some(first) if soak.machines.iter().all(|machine| self.fleet.get(*machine).is_none()) => {
+                    return Err(Wait::Canary(first.name(self.state)));
+                }
+                _ => SoakPhase::Passed,
+            },
             None => return Err(Wait::Soak(left_ms)),
             Some(_) if !is_interrupted => SoakPhase::Interrupted,
             Some(_) if self.has_timed_out(soak.since_ms, UNHEALTHY_MS_MAX) => {

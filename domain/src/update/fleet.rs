@@ -16,6 +16,8 @@ pub struct Fleet {
     pub leader: Option<u64>,
     /// False just after an outage of all brokers, while healthy machines are still reconnecting.
     pub is_settled: bool,
+    /// A healthy broker did not list its machines, so an absence proves nothing.
+    pub is_partial: bool,
 }
 
 impl Fleet {

@@ -49,7 +49,7 @@ impl<'a> Planner<'a> {
     fn assess(&self, plan: UpdatePlan) -> Assessment {
         let mut step = self.settle(&plan);
         let Some(target) = plan.target_version() else {
-            return Assessment { plan, status: Status::Off, pending: 0, step };
+            return Assessment { plan, status: Status::Off, step };
         };
         let mut pending = self.participants(&plan);
         pending.retain(|member| !member.observed.has_reached(&target));
@@ -70,7 +70,7 @@ impl<'a> Planner<'a> {
                 Err(wait) => Status::Waiting(wait),
             }
         };
-        Assessment { plan, status, pending: pending.len(), step }
+        Assessment { plan, status, step }
     }
 
     /// The connected members that can update themselves and are not skipped.
@@ -88,7 +88,7 @@ impl<'a> Planner<'a> {
 
     /// Returns true if this long has passed, and an outage of the brokers cannot be the reason for a silence.
     pub fn has_timed_out(&self, since_ms: u64, timeout_ms: u64) -> bool {
-        self.fleet.is_settled && self.now_ms.saturating_sub(since_ms) >= timeout_ms
+        self.fleet.is_settled && !self.fleet.is_partial && self.now_ms.saturating_sub(since_ms) >= timeout_ms
     }
 
     fn next_step(
@@ -99,6 +99,9 @@ impl<'a> Planner<'a> {
     ) -> Result<Option<UpdateStep>, Wait> {
         if let Some(attempt) = self.state.update_plan(UpdateGroup::BROKERS).attempts.first() {
             return Err(Wait::Busy(attempt.machine.name(self.state)));
+        }
+        if self.fleet.is_partial {
+            return Err(Wait::Reconnecting);
         }
         if pending.is_empty() {
             return self.check_nobody_missing(plan).map(|()| None);
@@ -116,6 +119,11 @@ impl<'a> Planner<'a> {
         }
         if plan.group == UpdateGroup::BROKERS {
             self.check_brokers_healthy(None)?;
+            // A broker's restart could make a server's new version look unready.
+            let servers = self.state.rows::<UpdatePlan>().filter(|other| other.group != UpdateGroup::CLIENTS);
+            if let Some(attempt) = servers.flat_map(|other| other.attempts).next() {
+                return Err(Wait::Busy(attempt.machine.name(self.state)));
+            }
             // The leader goes last, so that the leadership moves only once.
             if candidates.len() > 1 {
                 candidates.retain(|member| member.machine.subject != self.fleet.leader.map(Subject::Broker));
@@ -124,8 +132,8 @@ impl<'a> Planner<'a> {
             self.check_brokers_run(target)?;
         }
         candidates.retain(|member| plan.attempt_of(member.machine).is_none());
-        // The plan remembers a limited number of retries, so such machines could otherwise starve the rest.
-        candidates.sort_by_key(|member| member.observed.is_in(Stage::Postponed));
+        // Machines that postponed go last, so that they cannot starve the rest. Restarting an unhealthy one costs least.
+        candidates.sort_by_key(|member| (member.observed.is_in(Stage::Postponed), member.observed.is_healthy));
         match self.choose(plan, &candidates, slots)? {
             Some(_) if plan.needs_backup => self.backup_step(plan).map(Some),
             begin => Ok(begin.map(UpdateStep::Begin)),
@@ -213,13 +221,15 @@ impl<'a> Planner<'a> {
                 continue;
             }
             let other_plan = self.state.update_plan(other.group);
-            // The leader does not list the clients while their updates are off.
-            if other.group == UpdateGroup::CLIENTS && other_plan.target.is_empty() {
+            // The leader does not list the clients while their updates are off. Skipping one overrides a false host ID.
+            let is_left_out = other_plan.target.is_empty() || other_plan.skipped.contains(&other.machine);
+            if other.group == UpdateGroup::CLIENTS && is_left_out {
                 continue;
             }
+            // A named canary takes its whole host along, or the canaries of two groups could wait for each other.
+            let is_due = || plan.canaries.named.contains(&member.machine) || self.is_due(&other_plan, other.machine);
             // Brokers go first, so the other group's target and canaries cannot count for them.
-            let accepts_version =
-                is_broker || (other_plan.target == plan.target && self.is_due(&other_plan, other.machine));
+            let accepts_version = is_broker || (other_plan.target == plan.target && !is_left_out && is_due());
             if !accepts_version || !self.may_restart(&other_plan, other) {
                 let machine = member.machine.name(self.state);
                 return Err(Wait::SharedHost { machine, group: other.group.name(self.state) });

@@ -13,8 +13,6 @@ pub struct Assessment {
     pub plan: UpdatePlan,
     /// Where it stands.
     pub status: Status,
-    /// Connected machines that are still to update.
-    pub pending: usize,
     /// What the leader should propose.
     pub step: Option<UpdateStep>,
 }
@@ -65,7 +63,7 @@ pub enum Wait {
     /// A broker runs an older version than the target.
     #[error("waiting for broker `{0}` to be updated first")]
     OlderBroker(String),
-    /// The brokers have just restarted.
+    /// The brokers have just restarted, or one has not listed its machines.
     #[error("waiting for machines to reconnect")]
     Reconnecting,
     /// Another update is in progress.

@@ -1,12 +1,16 @@
 //! The backup before the first broker updates. It is requested through the log, because the leader may write none.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use selvedge_domain::command::{FailUpdate, UpdateStep};
 use selvedge_domain::rows::UpdateGroup;
 
 use super::{POLL_INTERVAL, propose};
 use crate::{Context, Problem};
+
+/// A failure is quicker than a backup, so its report waits this long for another broker to succeed.
+const FAILURE_DELAY: Duration = Duration::from_secs(60);
 
 /// Checks that this broker can write the backup.
 pub(crate) fn check_backup(context: &Context) -> Result<(), Problem> {
@@ -34,6 +38,9 @@ pub(super) async fn run(context: &Arc<Context>) {
             }
             Err(error) => {
                 backups.audit(context, &backups.location(), "failed").await;
+                if context.cluster.status().members.len() > 1 {
+                    tokio::time::sleep(FAILURE_DELAY).await;
+                }
                 UpdateStep::Fail(FailUpdate { machine: None, reason: format!("{error} (SE0140)") })
             }
         };

@@ -2,7 +2,7 @@
 
 use selvedge_broker_edge::FleetScope;
 use selvedge_domain::command::Subject;
-use selvedge_domain::rows::EnrolKind;
+use selvedge_domain::rows::{BrokerRole, EnrolKind};
 use selvedge_domain::update::{Fleet, Observed, Report, Stage};
 use selvedge_domain::{Id, State};
 use selvedge_proto::control::{UpdatePhase, UpdateStatus};
@@ -20,21 +20,24 @@ pub(crate) async fn observe(context: &Context) -> Fleet {
 
 pub(super) async fn observe_scope(context: &Context, scope: FleetScope) -> Fleet {
     let mut fleet = Fleet { leader: context.cluster.status().leader, ..Fleet::default() };
+    let mut unanswered = Vec::new();
     // The list with the clients can be many seconds old, which is too old to restart a server by.
     if scope == FleetScope::All {
-        add_attached(context, &mut fleet, FleetScope::All, &[EnrolKind::Device]).await;
+        unanswered = add_attached(context, &mut fleet, FleetScope::All, &[EnrolKind::Device]).await;
     }
-    add_attached(context, &mut fleet, FleetScope::Servers, &EnrolKind::MACHINES).await;
+    unanswered.extend(add_attached(context, &mut fleet, FleetScope::Servers, &EnrolKind::MACHINES).await);
     for (node, broker) in broker_updates(context).await {
         fleet.is_settled |= broker.is_ready && broker.ready_ms >= RECONNECT_MS;
+        fleet.is_partial |= broker.is_ready && unanswered.contains(&node);
         let observed = Observed { is_healthy: broker.is_ready, ..parse(&broker.build, broker.update.as_ref()) };
         fleet.machines.insert(Subject::Broker(node), observed);
     }
     fleet
 }
 
-async fn add_attached(context: &Context, fleet: &mut Fleet, scope: FleetScope, kinds: &[EnrolKind]) {
-    let Some(edge) = &context.edge else { return };
+/// Returns the brokers with the role `edge` that did not answer.
+async fn add_attached(context: &Context, fleet: &mut Fleet, scope: FleetScope, kinds: &[EnrolKind]) -> Vec<u64> {
+    let Some(edge) = &context.edge else { return Vec::new() };
     let attached = edge.fleet(scope).await;
     let state = context.cluster.state();
     for (id, machine) in &attached.machines {
@@ -47,6 +50,8 @@ async fn add_attached(context: &Context, fleet: &mut Fleet, scope: FleetScope, k
         fleet.machines.insert(subject, observed);
         tokio::task::coop::consume_budget().await;
     }
+    let has_machines = |node: &u64| state.broker(*node).is_some_and(|broker| broker.has(BrokerRole::Edge));
+    attached.unanswered.iter().copied().filter(has_machines).collect()
 }
 
 fn subject_of(state: &State, id: Id, kinds: &[EnrolKind]) -> Option<Subject> {

@@ -89,9 +89,10 @@ fn fail(draft: &mut Draft, mut plan: UpdatePlan, failed: &FailUpdate) -> Result<
     plan.attempts.retain(|attempt| Some(attempt.machine) != failed.machine);
     plan.retries.retain(|retry| Some(retry.machine) != failed.machine);
     // Users control their laptops, and must not be able to stop the updates of servers.
+    // The brokers have finished before any other machine can fail.
     let is_stopped_too = |other: &UpdatePlan| {
         plan.group != UpdateGroup::CLIENTS
-            && other.group != plan.group
+            && ![plan.group, UpdateGroup::BROKERS].contains(&other.group)
             && other.target == plan.target
             && other.failure.is_none()
     };

@@ -1,6 +1,6 @@
 use super::*;
 use crate::RejectedCode;
-use crate::command::{Apply, ApplyDelete, BeginAttempts, RewindTime};
+use crate::command::{Apply, ApplyDelete, BeginAttempts, RaiseMinVersion, RewindTime};
 use crate::decide::{BeginEpoch, Beyond};
 use crate::spec::Kind;
 
@@ -94,4 +94,20 @@ fn plans_are_deleted_with_their_site() {
     replica.done(replica.owner(), Body::Apply(Apply { deletes, ..Apply::default() }));
     assert!(replica.state.update_targets().is_empty());
     assert_eq!(replica.refused(replica.owner(), command(&groups, start())), RejectedCode::NotFound);
+}
+
+#[test]
+fn an_upgrade_cannot_be_finalised_while_a_broker_can_still_switch_back() {
+    let mut world = World::with_brokers_on(NEW);
+    let finalise = || Body::RaiseMinVersion(RaiseMinVersion { version: crate::decide::VERSION });
+    *world.machine(LEADER) = running(OLD);
+    world.change(&[], start());
+    world.after(0);
+    world.report(LEADER, Stage::Installing);
+    world.change(&[], UpdateChange::Off(()));
+    world.after(1);
+    assert_eq!(world.replica.refused(world.replica.owner(), finalise()), RejectedCode::Conflict);
+    world.report(LEADER, Stage::Updated);
+    world.after(0);
+    world.replica.done(world.replica.owner(), finalise());
 }

@@ -34,7 +34,11 @@ impl World {
         replica.done(replica.owner(), testing::apply(testing::group_objects()));
         replica.done(replica.owner(), testing::apply(testing::objects("{kind: Site, name: s}")));
         let machines = FOLLOWERS.into_iter().chain([LEADER]).map(|broker| (broker, running(version))).collect();
-        Self { replica, fleet: Fleet { machines, leader: Some(NODE), is_settled: true }, enrolled: 100 }
+        Self {
+            replica,
+            fleet: Fleet { machines, leader: Some(NODE), is_settled: true, is_partial: false },
+            enrolled: 100,
+        }
     }
 
     /// Enrols a machine that is connected and runs the old version.

@@ -170,3 +170,44 @@ fn a_role_on_a_brokers_host_needs_no_target_but_keeps_its_window() {
     assert!(world.after(0).is_empty());
     assert_eq!(world.after(60), [LEADER]);
 }
+
+#[test]
+fn canaries_on_different_shared_hosts_do_not_wait_for_each_other() {
+    let mut world = World::with_brokers_on(NEW);
+    let machines = [Connector, Agent, Connector, Agent].map(|kind| world.add(kind));
+    for (machine, host) in machines.into_iter().zip(["a", "a", "b", "b"]) {
+        world.machine(machine).host = Some(host.into());
+    }
+    world.change(&[], canaries(&[machines[0], machines[3]], 0));
+    world.change(&[], start());
+    assert_eq!(world.after(0), [machines[0]]);
+}
+
+#[test]
+fn laptop_canaries_pass_only_while_one_is_connected() {
+    let mut world = World::with_brokers_on(NEW);
+    let [canary, other] = [Device; 2].map(|kind| world.add(kind));
+    world.change(&[], canaries(&[], 1));
+    world.change(&[], start());
+    world.after(0);
+    world.report(canary, Stage::Updated);
+    world.after(0);
+    world.fleet.machines.remove(&canary);
+    assert!(world.after(60).is_empty());
+    world.fleet.machines.insert(canary, running(NEW));
+    assert_eq!(world.after(0), [other]);
+}
+
+#[test]
+fn nothing_begins_on_a_partial_list_and_no_broker_restarts_during_a_servers_update() {
+    let mut world = World::with_brokers_on(NEW);
+    let connector = world.add(Connector);
+    world.change(&[], start());
+    world.fleet.is_partial = true;
+    assert!(world.after(0).is_empty());
+    assert_eq!(world.status(LEADER), Status::Waiting(Wait::Reconnecting));
+    world.fleet.is_partial = false;
+    assert_eq!(world.after(0), [connector]);
+    *world.machine(LEADER) = running(OLD);
+    assert_eq!(world.after(0), [connector]);
+}
