@@ -131,6 +131,8 @@ pub struct Edge {
     ends: ends::Ends,
     agents: agents::Agents,
     fleet: fleet::Cache,
+    /// The version on the download page, by platform.
+    client_packages: ArcSwap<BTreeMap<String, selvedge_types::Version>>,
     tickets: Arc<tickets::Tickets>,
     sessions: Arc<sessions::Sessions>,
     spare_count: Arc<std::sync::atomic::AtomicU32>,
@@ -210,6 +212,7 @@ impl Edge {
             ends: ends::Ends::default(),
             agents: agents::Agents::default(),
             fleet: fleet::Cache::default(),
+            client_packages: ArcSwap::default(),
             tickets: Arc::default(),
             sessions: Arc::default(),
             spare_count: Arc::default(),

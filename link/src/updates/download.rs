@@ -31,6 +31,10 @@ impl Source for Brokers {
         // A refusal explains more than another broker that is down.
         Err(refusal.or(failure).unwrap_or_else(|| io::ErrorKind::NotConnected.into()))
     }
+
+    fn may_restart(&self) -> bool {
+        self.0.end.brokers_in_use().is_empty() || !super::offers(&self.0).iter().any(|offer| offer.only_if_idle)
+    }
 }
 
 impl Brokers {

@@ -28,6 +28,7 @@ pub(crate) struct Updates {
     pub(crate) changed: Notify,
     updater: Updater,
     host: Option<String>,
+    kind: Kind,
 }
 
 impl Updates {
@@ -39,11 +40,15 @@ impl Updates {
             Kind::Agent => Role::Agent,
             _ => Role::Client,
         };
-        Self { changed: Notify::new(), updater: Updater::new(role, state_dir), host: selvedge_update::host_id() }
+        Self { changed: Notify::new(), updater: Updater::new(role, state_dir), host: selvedge_update::host_id(), kind }
     }
 
     /// The current status, as sent to brokers.
     pub(crate) fn status(&self) -> UpdateStatus {
+        if self.kind == Kind::Workload {
+            let unsupported = "a workload's instances share one identity: replace their image or package".to_owned();
+            return UpdateStatus { unsupported, ..UpdateStatus::default() };
+        }
         let status = self.updater.status().borrow().clone();
         let idle = UpdateStatus {
             host: self.host.clone().unwrap_or_default(),

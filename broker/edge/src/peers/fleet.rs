@@ -28,14 +28,14 @@ const MACHINES_PER_CACHED_SECOND: usize = 5_000;
 pub enum FleetScope {
     /// Connectors, gateways, portals and agents.
     Servers,
-    /// Clients too.
+    /// Clients too. One instance stands for each workload.
     All,
 }
 
 /// The attached machines of the cluster.
 #[derive(Clone, Debug, Default)]
 pub struct Fleet {
-    /// By the ID of the device, connector, gateway, portal or agent.
+    /// By the ID of the device, workload, connector, gateway, portal or agent.
     pub machines: BTreeMap<Id, MachineBuild>,
     /// Node IDs of the brokers that are down or too old to answer. Their machines may be missing.
     pub unanswered: Vec<u64>,
@@ -132,7 +132,6 @@ fn describe(edge: &Edge, end: &End) -> MachineBuild {
         id: end.subject.to_string(),
         has_sessions: end.kind() == Kind::Client && !edge.sessions.of_end(end).is_empty(),
         trouble: end.trouble.lock().clone(),
-        attached_ms: end.since.elapsed().as_millis() as u64,
         stream: end.number,
         ..reported
     }
@@ -149,9 +148,6 @@ impl Fleet {
                     std::mem::swap(newest, &mut other);
                 }
                 newest.has_sessions |= other.has_sessions;
-                if newest.build == other.build {
-                    newest.attached_ms = newest.attached_ms.max(other.attached_ms);
-                }
             }
         }
     }
@@ -163,19 +159,18 @@ mod tests {
 
     #[test]
     fn the_newest_stream_gives_the_version_and_sessions_count_at_any_broker() {
-        let seen = |stream, build: &str, attached_ms, has_sessions| MachineBuild {
+        let seen = |stream, build: &str, has_sessions| MachineBuild {
             stream,
             build: build.to_owned(),
-            attached_ms,
             has_sessions,
             ..MachineBuild::default()
         };
         let id = Id::new(1, 5);
-        let mut reports = [seen(1, "1.0.0", 900, false), seen(2, "1.1.0", 20, true), seen(3, "1.1.0", 10, false)];
+        let mut reports = [seen(1, "1.0.0", false), seen(2, "1.1.0", true), seen(3, "1.1.0", false)];
         for _ in 0..reports.len() {
             let mut fleet = Fleet::default();
             reports.iter().for_each(|report| fleet.add(id, report.clone()));
-            assert_eq!(fleet.machines[&id], seen(3, "1.1.0", 20, true));
+            assert_eq!(fleet.machines[&id], seen(3, "1.1.0", true));
             reports.rotate_left(1);
         }
     }

@@ -402,13 +402,13 @@ impl Ends {
         self.machines.read().values().cloned().collect()
     }
 
-    /// The next `count` machines in the order of their SPIFFE IDs. Workloads are left out.
+    /// The next `count` machines in the order of their SPIFFE IDs.
     pub(crate) fn page(&self, after: &str, with_clients: bool, count: usize) -> Vec<Arc<End>> {
         if with_clients {
-            let start: Slot = (after.to_owned(), None);
+            let start: Slot = (after.to_owned(), Some([u8::MAX; 32]));
             let attached = self.attached.read();
             let later = attached.range((Bound::Excluded(start), Bound::Unbounded)).map(|(_, end)| end);
-            return later.filter(|end| end.kind() != Kind::Workload).take(count).cloned().collect();
+            return later.take(count).cloned().collect();
         }
         let mut servers = self.of_machines();
         servers.retain(|end| end.presenter.as_str() > after);
@@ -548,7 +548,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn pages_list_each_machine_once_and_no_workload() {
+    fn pages_list_each_machine_once() {
         let ends = Ends::default();
         for (seq, kind) in (8..).zip([Kind::Web, Kind::Client, Kind::Workload, Kind::Connector, Kind::Agent]) {
             let (end, _sent) = end_of(kind, seq, 1, seq);
@@ -562,7 +562,7 @@ pub(crate) mod tests {
             let all = std::iter::successors(next(""), |last| next(&last.presenter));
             all.map(|end| end.subject.seq).collect::<Vec<_>>()
         };
-        assert_eq!(listed(true), [12, 9, 11, 8]);
+        assert_eq!(listed(true), [12, 9, 11, 8, 10]);
         assert_eq!(listed(false), [12, 11, 8]);
     }
 

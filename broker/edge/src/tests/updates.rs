@@ -15,7 +15,12 @@ use super::fixture::*;
 use crate::FleetScope;
 
 async fn attach_client(broker: &TestBroker) -> Attached {
-    let hello = Hello { build: "0.0.1".into(), update: Some(UpdateStatus::default()), ..hello(&broker.client, 1) };
+    let hello = Hello {
+        build: "0.0.1".into(),
+        platform: "linux".into(),
+        update: Some(UpdateStatus::default()),
+        ..hello(&broker.client, 1)
+    };
     broker.attach_with(&broker.client, hello).await.unwrap()
 }
 
@@ -33,13 +38,19 @@ async fn next_offer(end: &mut Attached) -> UpdateOffer {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_are_told_their_target_unless_it_is_above_the_brokers_version() {
+async fn clients_are_told_of_a_package_unless_it_is_above_the_broker_or_their_target() {
     let broker = start_broker().await;
-    start(&broker, "0.0.2");
+    let publish =
+        |version: &str| broker.edge.set_client_packages([("linux".to_owned(), version.parse().unwrap())].into());
+    publish("0.0.2");
     let mut client = attach_client(&broker).await;
     let offer = next_offer(&mut client).await;
     assert!(offer.version == "0.0.2" && offer.attempt == 0 && offer.download_url.ends_with("/download"), "{offer:?}");
-    start(&broker, "999.0.0");
+    publish("999.0.0");
+    assert_eq!(next_offer(&mut client).await, UpdateOffer::default());
+    publish("0.0.2");
+    assert_eq!(next_offer(&mut client).await, offer);
+    start(&broker, "0.0.1");
     assert_eq!(next_offer(&mut client).await, UpdateOffer::default());
 }
 
@@ -54,7 +65,7 @@ async fn an_offer_is_withdrawn_without_a_lease_and_by_a_pause() {
     broker.ground.apply(Actor::BROKER, Body::AdvanceUpdate(step));
     let mut client = attach_client(&broker).await;
     let offer = next_offer(&mut client).await;
-    assert_ne!(offer.attempt, 0);
+    assert!(offer.attempt != 0 && offer.only_if_idle, "{offer:?}");
     broker.ground.lease.store(false, Ordering::SeqCst);
     assert_eq!(next_offer(&mut client).await, UpdateOffer::default());
     broker.ground.lease.store(true, Ordering::SeqCst);
