@@ -76,7 +76,8 @@ fn offer(edge: &Edge, state: &State, end: &End, package: Option<&Version>) -> Op
         });
     }
     let plan = clients?;
-    let package = package?;
+    // A broker that is being updated may still switch back.
+    let package = package.filter(|_| state.update_plan(UpdateGroup::BROKERS).attempts.is_empty())?;
     let is_held_back = plan.target_version().is_some_and(|target| !plan.is_active() || target < *package);
     let download_url = format!("{}/download", edge.public_url);
     (!is_held_back).then(|| UpdateOffer { version: package.to_string(), download_url, ..UpdateOffer::default() })
