@@ -26,6 +26,8 @@ pub(super) struct Cache {
     packages: PathBuf,
     /// Files that need not be hashed again while they stay the same.
     verified: BTreeMap<PathBuf, Verified>,
+    /// Tests replace this to simulate a full disk.
+    pub measure_disk: fn(&Path) -> Result<Usage, selvedge_storage::Error>,
 }
 
 #[derive(PartialEq)]
@@ -36,12 +38,17 @@ struct Verified {
 
 impl Cache {
     pub(super) fn new(site: &Site) -> Self {
-        Self { dir: site.release_cache.clone(), packages: site.packages.clone(), verified: BTreeMap::new() }
+        Self {
+            dir: site.release_cache.clone(),
+            packages: site.packages.clone(),
+            verified: BTreeMap::new(),
+            measure_disk: Usage::of,
+        }
     }
 
     /// Removes other versions and unfinished copies; everything if the disk is full.
     pub(super) async fn retain(&mut self, versions: &[Version]) -> io::Result<()> {
-        let is_full = Usage::of(&self.dir).is_ok_and(|usage| usage.is_full());
+        let is_full = (self.measure_disk)(&self.dir).is_ok_and(|usage| usage.is_full());
         for name in folder::names(&self.dir).await {
             if is_full || folder::version_of(&name).is_none_or(|version| !versions.contains(&version)) {
                 self.remove(&name).await?;
@@ -127,7 +134,7 @@ impl Cache {
         if total_bytes > BYTES_MAX {
             return Err(Error::CacheFull(file.name.clone()));
         }
-        if Usage::of(&self.dir).map_err(io::Error::other)?.usable_bytes() < file.bytes + HEADROOM_BYTES {
+        if (self.measure_disk)(&self.dir).map_err(io::Error::other)?.usable_bytes() < file.bytes + HEADROOM_BYTES {
             return Err(Error::DiskFull(file.name.clone()));
         }
         Ok(())

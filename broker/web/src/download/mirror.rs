@@ -58,28 +58,32 @@ pub async fn mirror_releases(context: Arc<Context>) {
 }
 
 async fn keep(context: &Context, cache: &mut Cache, wanted: &Wanted) {
+    let mut pause = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+    loop {
+        round(context, cache, wanted).await;
+        tokio::time::sleep(pause.fail()).await;
+    }
+}
+
+async fn round(context: &Context, cache: &mut Cache, wanted: &Wanted) {
     // Newest first, in case not all of them fit.
     let mut versions: Vec<_> = wanted.targets.iter().rev().cloned().collect();
     if !wanted.targets.contains(&Version::current()) {
         versions.push(Version::current());
     }
-    let mut pause = Backoff::new(PAUSE_MIN, PAUSE_MAX);
-    loop {
-        if let Err(error) = cache.retain(&versions).await {
-            tracing::warn!(%error, "cannot remove old copies of releases");
-        }
-        let mut findings = Vec::new();
-        for version in &versions {
-            let source = wanted.source.as_deref().filter(|_| wanted.targets.contains(version));
-            match mirror(context, cache, version, source).await {
-                Ok(()) => {}
-                Err(error) if wanted.active.contains(version) => findings.push(finding(context, version, &error)),
-                Err(error) => tracing::debug!(%version, %error, "cannot copy a release"),
-            }
-        }
-        *context.release_status.findings.lock() = findings;
-        tokio::time::sleep(pause.fail()).await;
+    if let Err(error) = cache.retain(&versions).await {
+        tracing::warn!(%error, "cannot remove old copies of releases");
     }
+    let mut findings = Vec::new();
+    for version in &versions {
+        let source = wanted.source.as_deref().filter(|_| wanted.targets.contains(version));
+        match mirror(context, cache, version, source).await {
+            Ok(()) => {}
+            Err(error) if wanted.active.contains(version) => findings.push(finding(context, version, &error)),
+            Err(error) => tracing::debug!(%version, %error, "cannot copy a release"),
+        }
+    }
+    *context.release_status.findings.lock() = findings;
 }
 
 async fn mirror(context: &Context, cache: &mut Cache, version: &Version, source: Option<&str>) -> Result<(), Error> {
@@ -94,4 +98,29 @@ fn finding(context: &Context, version: &Version, error: &Error) -> Finding {
     let message = format!("broker `{broker}` cannot serve all of release {version}: {error}");
     let next = "fix the cause, or copy the release to that broker's `/srv/selvedge`; it retries within 5 minutes";
     Finding::new("release_unavailable", format!("{broker} {version}"), message, next)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Server;
+
+    #[tokio::test]
+    async fn an_unavailable_target_is_reported_only_while_its_plan_is_active() {
+        let server = Server::new().await;
+        let mut cache = Cache::new(&server.context.site);
+        let targets = BTreeSet::from([Version::current()]);
+        let mut wanted = Wanted { active: targets.clone(), targets, source: None };
+        round(&server.context, &mut cache, &wanted).await;
+        assert!(is_reported(&server).await);
+
+        wanted.active.clear();
+        round(&server.context, &mut cache, &wanted).await;
+        assert!(!is_reported(&server).await);
+    }
+
+    async fn is_reported(server: &Server) -> bool {
+        let findings = crate::api::health::of_this_broker(server.context.clone()).await.unwrap();
+        findings.iter().any(|finding| finding.kind == "release_unavailable")
+    }
 }

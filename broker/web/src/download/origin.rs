@@ -20,6 +20,8 @@ pub(crate) enum Error {
          (`web.packages`) on any broker, or give the URL of their folder with `--from`"
     )]
     NotFound(Version),
+    #[error("release {0} has a manifest, but none of its packages was found: copy them to the same folder")]
+    NoPackages(Version),
     #[error("the source URL must start with `https://` or `http://`, and have no user name, password or query")]
     InvalidUrl,
     #[error("this broker cannot verify releases: {0}")]
@@ -49,15 +51,27 @@ pub(super) struct Signed {
     pub signature: Vec<u8>,
 }
 
-/// Finds and verifies a release's manifest on any broker, or at the source URL.
-pub(crate) async fn check_release(
-    context: &Context,
-    version: &Version,
-    source: Option<&str>,
-) -> Result<Manifest, Error> {
+/// Checks that a release's signed manifest, and at least one package, are on a broker or at the source URL.
+pub(crate) async fn check_release(context: &Context, version: &Version, source: Option<&str>) -> Result<(), Error> {
     let origins = origins(context, version, source).await?;
     let keys = Keys::installed().map_err(Error::Keys)?;
-    Ok(find_manifest(&origins, &keys, version).await?.manifest)
+    let signed = find_manifest(&origins, &keys, version).await?;
+    require_package(&origins, &signed.manifest).await
+}
+
+pub(super) async fn require_package(origins: &[Origin], manifest: &Manifest) -> Result<(), Error> {
+    let packages: Vec<_> = manifest.files.iter().filter_map(|file| folder::Package::parse(&file.name)).collect();
+    let mut failure = Error::NoPackages(manifest.version.clone());
+    for origin in origins {
+        for package in &packages {
+            let Err(error) = origin.open(&package.name).await else { return Ok(()) };
+            if !error.is_missing(&package.name) {
+                failure = error;
+                break;
+            }
+        }
+    }
+    Err(failure)
 }
 
 /// Where to look for a release. Operators' folders come before copies, so that a release that is signed again spreads.

@@ -91,8 +91,9 @@ impl Source for AnyOrigin {
         let source = self.0.cluster.state().update_source();
         let mut origins = origins(&self.0, &version, source.as_deref()).await.map_err(io::Error::other)?;
         origins.sort_by_key(|origin| !matches!(origin, Origin::Folder(path) if *path == self.0.site.release_cache));
-        let first = round % origins.len();
-        origins.rotate_left(first);
+        // Retries begin with the source URL, because every broker may have the same damaged file.
+        let steps = round % origins.len();
+        origins.rotate_right(steps);
         let mut failure = io::Error::new(io::ErrorKind::NotFound, "not found on any broker or at a source URL");
         for origin in &origins {
             match origin.open(name).await {

@@ -1,6 +1,6 @@
 //! How brokers list and read each other's releases, through the peer listener.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, SeekFrom};
 use std::time::Duration;
 
@@ -19,6 +19,8 @@ use super::folder;
 use super::origin::{Error, Origin};
 use crate::{Context, Site};
 
+/// Only the newest releases of a folder are listed, because each is verified for every request.
+const LISTED_MAX: usize = 16;
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Chunks are small and requested one at a time, because sessions are dialled over the same connection.
 const CHUNK_BYTES: u64 = 512 * 1_024;
@@ -55,8 +57,9 @@ pub(crate) async fn held_releases(site: &Site) -> Vec<HeldRelease> {
     let mut held = Vec::new();
     for path in [&site.packages, &site.release_cache] {
         let origin = Origin::Folder(path.clone());
-        for name in folder::names(path).await {
-            let Some(version) = Manifest::version_of(&name) else { continue };
+        let names = folder::names(path).await;
+        let versions: BTreeSet<_> = names.iter().filter_map(|name| Manifest::version_of(name)).collect();
+        for version in versions.into_iter().rev().take(LISTED_MAX) {
             let error = match &keys {
                 Ok(keys) => origin.manifest(keys, &version).await.err().map(|error| error.to_string()),
                 Err(error) => Some(error.to_string()),

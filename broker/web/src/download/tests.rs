@@ -9,12 +9,13 @@ use axum::http::StatusCode;
 use axum::response::Redirect;
 use axum::routing::get;
 use selvedge_proto::relay::ReleaseChunkRequest;
+use selvedge_storage::room::Usage;
 use selvedge_update::testing::Signer;
 use selvedge_update::{Manifest, Version};
 use tempfile::TempDir;
 
 use super::cache::Cache;
-use super::origin::{Error, Origin};
+use super::origin::{Error, Origin, require_package};
 use super::source_url::SourceUrl;
 use super::{folder, read_chunk};
 use crate::Site;
@@ -61,6 +62,11 @@ impl Mirror {
     }
 }
 
+/// A disk of 10,000 MiB, which is full with 500 MiB left.
+fn disk(free_mib: u64) -> Usage {
+    Usage { path: PathBuf::new(), percent: 100 - free_mib / 100, free_bytes: free_mib << 20, total_bytes: 10_000 << 20 }
+}
+
 fn version() -> Version {
     "1.2.0".parse().unwrap()
 }
@@ -93,6 +99,19 @@ async fn a_missing_unsigned_or_wrongly_signed_release_is_not_copied() {
     fs::remove_dir_all(&other).unwrap();
     assert!(matches!(mirror.fill(Origin::Folder(other)).await, Err(Error::NotFound(_))));
     assert!(mirror.cached().await.is_empty());
+}
+
+#[tokio::test]
+async fn a_release_needs_at_least_one_package() {
+    let mirror = Mirror::new();
+    let own = mirror.publish("own", TRUSTED_KEY);
+    let manifest = Manifest::read(&own, &Signer::new(TRUSTED_KEY).keys(), &version()).unwrap();
+    let origins = [Origin::Folder(own.clone())];
+    for name in [IMAGE, DEB, RPM] {
+        require_package(&origins, &manifest).await.unwrap();
+        fs::remove_file(own.join(name)).unwrap();
+    }
+    assert!(matches!(require_package(&origins, &manifest).await, Err(Error::NoPackages(_))));
 }
 
 #[tokio::test]
@@ -131,6 +150,23 @@ async fn a_package_above_the_size_limit_is_not_copied() {
     sparse.set_len(2 << 30).unwrap();
     assert!(matches!(mirror.fill(Origin::Folder(other)).await, Err(Error::CacheFull(_))));
     assert_eq!(mirror.served(DEB, 0).await, None);
+}
+
+#[tokio::test]
+async fn copies_leave_room_on_the_data_disk_and_are_deleted_when_it_is_full() {
+    let mut mirror = Mirror::new();
+    let other = mirror.publish("other", TRUSTED_KEY);
+    mirror.cache.measure_disk = |_| Ok(disk(1_000));
+    assert!(matches!(mirror.fill(Origin::Folder(other.clone())).await, Err(Error::DiskFull(_))));
+    assert_eq!(mirror.served(DEB, 0).await, None);
+
+    mirror.cache.measure_disk = |_| Ok(disk(1_100));
+    mirror.fill(Origin::Folder(other)).await.unwrap();
+    assert_eq!(mirror.served(DEB, 0).await.unwrap(), CONTENT);
+
+    mirror.cache.measure_disk = |_| Ok(disk(500));
+    mirror.cache.retain(&[version()]).await.unwrap();
+    assert!(mirror.cached().await.is_empty());
 }
 
 #[tokio::test]
