@@ -92,7 +92,7 @@ pub enum RolloutState {
     Updating,
     /// The next machine follows shortly, for example after the brokers or the canaries.
     Waiting,
-    /// It continues in the next window, or when the remaining clients are idle.
+    /// It continues in the next window, after a long soak time, or when the remaining clients are idle.
     Scheduled,
     /// It cannot continue until an administrator removes the cause.
     Blocked,
@@ -115,7 +115,7 @@ pub struct MachineVersion {
     pub user: Option<String>,
     /// Its update group.
     pub group: String,
-    /// Null if it is offline, or does not report one.
+    /// Null if unknown. An offline device has the version that it last reported.
     pub version: Option<String>,
     /// How that compares with the group's target, or without one with the responding broker's version.
     #[schema(value_type = MachineState)]

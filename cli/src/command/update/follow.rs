@@ -16,6 +16,8 @@ use crate::{NO, output};
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Longer than a lone broker takes to try a build and switch back.
 const OUTAGE_MAX: Duration = Duration::from_secs(600);
+/// Longer than a server waits for its next attempt. The cause is then something like a broker that is down.
+const STALL_MAX: Duration = Duration::from_secs(900);
 /// Machines that the final report lists.
 const REMAINING_MAX: usize = 20;
 
@@ -30,6 +32,7 @@ enum Outcome {
 
 pub(super) async fn follow(client: &Client, rollout: &NewRollout) -> anyhow::Result<ExitCode> {
     let mut printed = BTreeMap::<String, String>::new();
+    let mut last_progress = Instant::now();
     loop {
         let mut status = poll(client, &rollout.groups).await?;
         let is_first = printed.is_empty();
@@ -37,12 +40,17 @@ pub(super) async fn follow(client: &Client, rollout: &NewRollout) -> anyhow::Res
         status.groups.retain(|group| is_first || printed.contains_key(&group.name));
         for group in &status.groups {
             let line = format!("{} ({} of {}) {}", group.name, group.current, group.machines, group.summary());
-            if group.machines > 0 && printed.get(&group.name) != Some(&line) {
+            let has_changed = printed.get(&group.name) != Some(&line);
+            if has_changed && group.machines > 0 {
                 output::line(output::clean(&line))?;
+            }
+            if has_changed || group.is(RolloutState::Updating) {
+                last_progress = Instant::now();
             }
             printed.insert(group.name.clone(), line);
         }
-        if let Some(outcome) = outcome(&status.groups, &rollout.version) {
+        let stalled = (last_progress.elapsed() > STALL_MAX).then_some(Outcome::Stopped);
+        if let Some(outcome) = outcome(&status.groups, &rollout.version).or(stalled) {
             return report(&status, outcome, &rollout.version);
         }
         sleep(POLL_INTERVAL).await;

@@ -73,9 +73,11 @@ pub(super) fn print_failure_advice(groups: &[UpdateGroupView]) -> anyhow::Result
         return Ok(());
     }
     output::line("a failure stopped the rollout: correct the cause, then run `selvedge update resume`")?;
-    let others = groups.iter().filter(|group| group.name != "brokers");
-    for id in others.filter_map(|group| group.failed_machine.as_ref()) {
-        output::line(format_args!("to continue without the machine, run `selvedge update resume --skip {id}`"))?;
+    for group in groups.iter().filter(|group| group.name != "brokers") {
+        if let Some(id) = &group.failed_machine {
+            let command = format!("selvedge update resume --group '{}' --skip {id}", group.name);
+            output::line(format_args!("to continue without the machine, run `{command}`"))?;
+        }
     }
     Ok(())
 }

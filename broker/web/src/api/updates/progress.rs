@@ -6,6 +6,9 @@ use selvedge_domain::update::{Assessment, Fleet, Observed, Stage, Status, Wait};
 use selvedge_domain::{State, words};
 use selvedge_types::Version;
 
+/// A longer soak time is not worth waiting for at a terminal.
+const SHORT_SOAK_MS_MAX: u64 = 15 * 60_000;
+
 /// A state, and its explanation.
 pub(super) struct Progress<S> {
     pub state: S,
@@ -43,6 +46,7 @@ impl Rollouts<'_> {
     fn classify(&self, plan: &UpdatePlan, wait: &Wait) -> RolloutState {
         match wait {
             Wait::Window(_) | Wait::Sessions(_) => RolloutState::Scheduled,
+            Wait::Soak(left_ms) if *left_ms > SHORT_SOAK_MS_MAX => RolloutState::Scheduled,
             // A laptop can be offline, or postpone its update, for any length of time.
             Wait::Retry(_) | Wait::Canary(_) if plan.group == UpdateGroup::CLIENTS => RolloutState::Scheduled,
             Wait::OlderBroker(_) if plan.group != UpdateGroup::BROKERS => {
@@ -128,6 +132,7 @@ mod tests {
         for (brokers, expected) in [
             (Status::Waiting(Wait::Backup), RolloutState::Waiting),
             (Status::Waiting(Wait::Window("02:00-04:00".to_owned())), RolloutState::Scheduled),
+            (Status::Waiting(Wait::Soak(SHORT_SOAK_MS_MAX + 1)), RolloutState::Scheduled),
             (Status::Paused, RolloutState::Blocked),
             (Status::Done, RolloutState::Blocked),
         ] {

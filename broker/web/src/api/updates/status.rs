@@ -8,7 +8,7 @@ use axum::extract::State;
 use selvedge_api::updates::{MachineState, MachineVersion, ReleaseView, UpdateGroupView, UpdateStatus};
 use selvedge_domain::State as Applied;
 use selvedge_domain::command::Subject;
-use selvedge_domain::rows::{Device, UpdateGroup, UpdateMachine, User};
+use selvedge_domain::rows::{Device, Sighting, UpdateGroup, UpdateMachine, User};
 use selvedge_domain::update::{Assessment, Fleet, assess};
 use selvedge_types::Version;
 use serde::Deserialize;
@@ -98,12 +98,13 @@ fn report(
         if machines.len() > limit || (filter.outdated && is_current) || Some(sort_key(member.subject)) <= after {
             continue;
         }
+        let version = observed.map_or_else(|| last_version(state, member.subject), |it| it.version.clone());
         let machine = MachineVersion {
             id: member.subject.to_string(),
             name: member.name.clone(),
             user: user_of(state, member.subject),
             group: tally.name.clone(),
-            version: observed.and_then(|it| it.version.as_ref()).map(Version::to_string),
+            version: version.as_ref().map(Version::to_string),
             state: progress.state.into(),
             detail: progress.detail,
         };
@@ -157,6 +158,12 @@ impl<'a> Tally<'a> {
             soak_s: plan.soak_ms / 1_000,
         }
     }
+}
+
+/// The version that an offline device last reported. Those of other machines are not stored.
+fn last_version(state: &Applied, subject: Subject) -> Option<Version> {
+    let Subject::Device(id) = subject else { return None };
+    state.by_id::<Sighting>(id)?.client_version.parse().ok()
 }
 
 fn user_of(state: &Applied, subject: Subject) -> Option<String> {
