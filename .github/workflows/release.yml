@@ -99,6 +99,8 @@ jobs:
     permissions:
       contents: write
       packages: write
+    outputs:
+      latest: ${{ steps.release.outputs.latest }}
     env:
       GH_TOKEN: ${{ github.token }}
     steps:
@@ -118,6 +120,7 @@ jobs:
           docker buildx imagetools create --tag "$image:$version" "$image:$version"-{amd64,arm64}
           for chart in selvedge-*.tgz; do helm push "$chart" "oci://$image/charts"; done
       - name: Create the release
+        id: release
         env:
           PRERELEASE: ${{ contains(github.ref_name, '-') }}
         run: |
@@ -125,10 +128,13 @@ jobs:
           tar --remove-files -cf repodata.tar repodata
           gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --verify-tag --prerelease="$PRERELEASE" \
             --notes "See CHANGELOG.md." ./*
+          latest="$(gh release list --repo "$GITHUB_REPOSITORY" --exclude-drafts --exclude-pre-releases --json tagName --jq '.[].tagName' |
+            sort -V | tail -n 1)"
+          echo "latest=$latest" >>"$GITHUB_OUTPUT"
 
   # The manual, with the apt and dnf repositories below /packages.
   site:
-    if: ${{ !contains(github.ref_name, '-') }}
+    if: needs.publish.outputs.latest == github.ref_name
     needs: publish
     runs-on: ubuntu-24.04
     environment: github-pages

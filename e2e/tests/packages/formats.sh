@@ -11,6 +11,9 @@ verify -qm "$PACKAGES/SHA256SUMS"
 sed 's/"version": "/&1/' "$manifest" >changed.json
 expect 'verification failed' verify -m changed.json -x "$manifest.minisig"
 "$TOOLS/jq/run" -r '.files[] | "\(.sha256)  \(.name)"' "$manifest" | (cd "$PACKAGES" && sha256sum --check --quiet - SHA256SUMS)
+mkdir planted
+touch planted/selvedge_{1,99}.0.0_amd64.deb
+expect '99.0.0_amd64.deb matches no manifest' env SELVEDGE_RELEASE_KEYS="$PWD/keys" "$ROOT/scripts/dist-sign" planted 1.0.0
 echo "ok   minisign verifies the manifest and the checksums"
 
 expect librocksdb-sys env SYFT_CHECK_FOR_APP_UPDATE=false "$TOOLS/syft/run" convert "$PACKAGES"/*_amd64.cdx.json
