@@ -13,6 +13,8 @@ use super::{KNOWN_MAX, Proxy};
 const FRESH_FOR: Duration = Duration::from_secs(15);
 /// A slower lookup continues, and the next connection gets its result.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+/// The limit if there was no proxy last time: slow discovery must not delay every retry on a network without one.
+const RECHECK_TIMEOUT: Duration = Duration::from_millis(250);
 
 pub(super) static SETTINGS: OnceLock<Settings> = OnceLock::new();
 
@@ -39,6 +41,8 @@ struct Found {
 impl Settings {
     /// Looks up the proxy for `host:port`, unless that was done recently.
     pub(super) async fn refresh(&'static self, address: &str) {
+        let had_none = self.found.lock().get(address).is_some_and(|found| found.proxy.is_none());
+        let limit = if had_none { RECHECK_TIMEOUT } else { LOOKUP_TIMEOUT };
         let refresh = async {
             let turn = self.turn.lock().await;
             if self.found.lock().get(address).is_some_and(|found| found.at.elapsed() < FRESH_FOR) {
@@ -51,7 +55,7 @@ impl Settings {
             })
             .await
         };
-        if !matches!(timeout(LOOKUP_TIMEOUT, refresh).await, Ok(Ok(()))) {
+        if !matches!(timeout(limit, refresh).await, Ok(Ok(()))) {
             tracing::debug!("cannot read this machine's proxy settings in time");
         }
     }

@@ -10,7 +10,10 @@ use selvedge_proto::os::windows::check;
 use selvedge_proto::os::windows::security::Sid;
 use tokio::process::Command;
 use tokio::sync::Mutex;
-use windows_sys::Win32::System::RemoteDesktop::{WTSActive, WTSEnumerateSessionsW, WTSFreeMemory, WTSQueryUserToken};
+use windows_sys::Win32::Foundation::ERROR_NO_TOKEN;
+use windows_sys::Win32::System::RemoteDesktop::{
+    WTSActive, WTSDisconnected, WTSEnumerateSessionsW, WTSFreeMemory, WTSQueryUserToken,
+};
 use windows_sys::Win32::System::Threading::CREATE_NO_WINDOW;
 
 use super::registry::Key;
@@ -53,12 +56,12 @@ fn users() -> io::Result<Vec<Sid>> {
         sessions
     };
     let mut users = Vec::new();
-    for session in sessions {
+    // Session 0 has the services. Listeners and the logon screen are in other states.
+    for session in sessions.iter().filter(|it| it.SessionId != 0 && [WTSActive, WTSDisconnected].contains(&it.State)) {
         match user_of(session.SessionId) {
             Ok(user) => users.push(user),
-            Err(error) if session.State == WTSActive => return Err(error),
-            // The sessions of services, listeners and the logon screen have no user.
-            Err(_) => {}
+            Err(error) if error.raw_os_error() == Some(ERROR_NO_TOKEN.cast_signed()) => {}
+            Err(error) => return Err(error),
         }
     }
     Ok(users)

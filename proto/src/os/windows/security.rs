@@ -206,16 +206,19 @@ pub fn access(handle: BorrowedHandle<'_>) -> io::Result<Access> {
 ///
 /// **Errors**: if the caller is anonymous, or asked for `SECURITY_CONTEXT_TRACKING` and nothing has been read yet.
 pub fn caller_token(pipe: BorrowedHandle<'_>) -> io::Result<OwnedHandle> {
+    // Only once, because any user can cause it.
+    static WARNING: std::sync::Once = std::sync::Once::new();
+    let log = |error: &io::Error| WARNING.call_once(|| tracing::warn!(%error, "cannot identify the caller of a pipe"));
     let mut token = ptr::null_mut();
     // SAFETY: the pipe is open, and the token is owned only once it is open.
     unsafe {
-        check(ImpersonateNamedPipeClient(pipe.as_raw_handle()))?;
+        check(ImpersonateNamedPipeClient(pipe.as_raw_handle())).inspect_err(log)?;
         let opened = check(OpenThreadToken(GetCurrentThread(), TOKEN_QUERY, 1, &raw mut token));
         if RevertToSelf() == 0 {
             // Other tasks on this thread would run as the caller.
             std::process::abort();
         }
-        opened?;
+        opened.inspect_err(log)?;
         Ok(OwnedHandle::from_raw_handle(token))
     }
 }
