@@ -29,6 +29,8 @@ eventually accepted admin channel test ops
 inbox=/var/lib/selvedge-connector/update
 installer=/var/lib/selvedge-update
 
+result() { "$TOOLS/jq/run" --raw-output '"\(.stage): \(.reason)"' "office/root$installer/result"; }
+
 # survives FAULT: ends a case, whose reason was the last output.
 survives() {
   local reason=$said
@@ -49,7 +51,7 @@ request() {
   cp "releases/$1"/selvedge_* "office/root$inbox/"
   echo "{\"version\": \"$1\", \"attempt\": $(date +%s%3N)}" >"office/root$inbox/next"
   must office "sudo chown -R selvedge $inbox && sudo mv $inbox/next $inbox/request"
-  eventually "$2" cat "office/root$installer/result"
+  eventually "$2" result
 }
 
 start() { must access 'sudo selvedge update start 2.0.0 --group connectors/office --detach'; }
@@ -113,7 +115,7 @@ start
 eventually start-pre on office 'systemctl show --property SubState selvedge-update.service'
 block 'tcp dport 443 tcp flags & syn == syn drop'
 touch office/root/open
-eventually postponed cat "office/root$installer/result"
+PATIENCE_S=240 eventually postponed result
 unblock
 survives 'an unreachable broker is not a failure'
 

@@ -14,6 +14,7 @@ use super::volume::{self, Volume};
 use crate::command::backup::recovery::unpack;
 use crate::command::keys::Kind;
 use crate::command::restore::show_changes_to_repeat;
+use crate::command::warn;
 use crate::install::setup::{Setup, save_context};
 use crate::output;
 
@@ -71,10 +72,18 @@ pub(super) async fn restore(file: &Path, key: &Path, args: &Setup, volume: &Volu
     save_context(&config, pin, &restored.owner_token)?;
     output::line(format_args!("restored the backup of {written}; the cluster's fingerprint is {pin}"))?;
     show_changes_to_repeat(&restored)?;
-    for (label, fields) in [("restored settings", field_names(&kept)), ("settings not restored", omitted)] {
+    for (label, fields) in
+        [("restored settings (variables override them)", field_names(&kept)), ("settings not restored", omitted)]
+    {
         if !fields.is_empty() {
             output::line(output::clean(&format!("{label}: {}", fields.join(", "))))?;
         }
+    }
+    if let Some(networks) = kept["web"]["admin_from"].as_str() {
+        warn(output::clean(&format!(
+            "warning: administrators are admitted only from {networks}. If that excludes this container, set \
+             `SELVEDGE_BROKER_WEB_ADMIN_FROM`. Behind a proxy, set its options again, or every caller has the proxy's address"
+        )));
     }
     output::line(format_args!(
         "\nEarlier tokens and sign-ins are revoked, and every user and machine is quarantined. Next:\n\
