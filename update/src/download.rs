@@ -26,6 +26,11 @@ pub type Chunks = BoxStream<'static, io::Result<Bytes>>;
 pub trait Source: Send + Sync {
     /// Starts a download. `round` counts retries from 0, so that each can use another broker.
     fn fetch(&self, name: &str, round: usize) -> impl Future<Output = io::Result<Chunks>> + Send;
+
+    /// Called after the download. False postpones the attempt, to spare open sessions.
+    fn may_restart(&self) -> bool {
+        true
+    }
 }
 
 /// Receives a manifest or a signature.

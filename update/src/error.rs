@@ -45,6 +45,8 @@ pub enum Error {
     Held,
     #[error("the new version depends on the package `{0}`: install or upgrade that first")]
     Dependency(String),
+    #[error("the client has open sessions")]
+    InUse,
     #[error("the package manager is busy")]
     Busy,
     #[error("another installer is running")]
@@ -82,6 +84,9 @@ impl Error {
 
     /// Whether a later attempt may succeed without an administrator.
     pub(crate) fn is_temporary(&self) -> bool {
-        matches!(self, Self::Download { .. } | Self::Busy | Self::Stopped(_) | Self::Unreachable | Self::Replaced)
+        matches!(
+            self,
+            Self::Download { .. } | Self::InUse | Self::Busy | Self::Stopped(_) | Self::Unreachable | Self::Replaced
+        )
     }
 }

@@ -426,6 +426,7 @@ impl Broker {
             tasks.spawn(web::backup::schedule(context.clone(), config.backup_source(&sources.file), stop.clone()));
             tasks.spawn(login::recheck(context.clone(), interval, stop.clone()));
             tasks.spawn(stop.clone().run_until_cancelled_owned(web::mirror_releases(context.clone())));
+            tasks.spawn(stop.clone().run_until_cancelled_owned(context.clone().announce_packages()));
         }
         let reload =
             Arc::new(Reload::new(sources, set_log, loaded.shown, edge.clone(), log.clone(), certificates.clone()));

@@ -135,6 +135,9 @@ impl Updater {
             service.remove_downloads(|_| true);
             return Ok(());
         }
+        if !source.may_restart() {
+            return Err(Error::InUse);
+        }
         self.status.send_modify(|status| status.progress = Some(Progress::at(offer, Stage::Installing)));
         service.request(offer).await
     }

@@ -28,6 +28,10 @@ impl Source for &Fixture {
         self.downloads.fetch_add(1, Ordering::Relaxed);
         Ok((self.respond)(round))
     }
+
+    fn may_restart(&self) -> bool {
+        !self.root.path().join("session").exists()
+    }
 }
 
 impl Fixture {
@@ -92,6 +96,14 @@ async fn a_verified_download_is_requested_once_and_its_result_reported() {
     // As after a restart, with the offer still standing.
     fixture.during(sleep(10 * IDLE_POLL)).await;
     assert_eq!(fixture.downloads.load(Ordering::Relaxed), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_session_that_is_open_after_the_download_postpones_the_restart() {
+    let fixture = Fixture::new(|_| body("package"));
+    fs::write(fixture.root.path().join("session"), "").unwrap();
+    fixture.during(async { assert_eq!(fixture.reaches(Stage::Postponed).await, Error::InUse.to_string()) }).await;
+    assert!(!fixture.files().iter().any(|name| name == REQUEST));
 }
 
 #[tokio::test(start_paused = true)]

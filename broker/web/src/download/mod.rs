@@ -5,6 +5,7 @@
 mod cache;
 mod folder;
 mod mirror;
+mod notice;
 mod offer;
 mod origin;
 mod own_update;

@@ -23,7 +23,8 @@ pub(super) async fn observe_scope(context: &Context, scope: FleetScope) -> Fleet
     let mut unanswered = Vec::new();
     // The list with the clients can be many seconds old, which is too old to restart a server by.
     if scope == FleetScope::All {
-        unanswered = add_attached(context, &mut fleet, FleetScope::All, &[EnrolKind::Device]).await;
+        unanswered =
+            add_attached(context, &mut fleet, FleetScope::All, &[EnrolKind::Device, EnrolKind::Workload]).await;
     }
     unanswered.extend(add_attached(context, &mut fleet, FleetScope::Servers, &EnrolKind::MACHINES).await);
     for (node, broker) in broker_updates(context).await {

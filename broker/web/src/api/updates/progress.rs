@@ -126,7 +126,7 @@ mod tests {
     fn a_group_that_waits_for_the_brokers_is_scheduled_or_blocked_with_them() {
         let assessment = |group: UpdateGroup, status: Status| {
             let plan = UpdatePlan { group, ..UpdatePlan::default() };
-            Assessment { plan, status, pending: 1, step: None }
+            Assessment { plan, status, step: None }
         };
         let clients = assessment(UpdateGroup::CLIENTS, Status::Waiting(Wait::OlderBroker("b1".to_owned())));
         for (brokers, expected) in [

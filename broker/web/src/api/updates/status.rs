@@ -86,7 +86,12 @@ fn report(
     let assessments = assess(state, fleet, now_ms);
     let chosen = assessments.iter().filter(|it| selected.contains(&it.plan.group));
     let mut tallies: BTreeMap<UpdateGroup, Tally> = chosen.map(|it| (it.plan.group, Tally::new(state, it))).collect();
-    let members = members::of(state, &selected);
+    let mut members = members::of(state, &selected);
+    // Rollouts leave workloads out, and only the connected ones are known to run a client.
+    for &subject in fleet.machines.keys().filter(|subject| matches!(subject, Subject::Workload(_))) {
+        members.push(Member { subject, name: UpdateMachine::from(subject).name(state), group: UpdateGroup::CLIENTS });
+    }
+    members.sort_by_key(|member| sort_key(member.subject));
     let mut machines: Vec<MachineVersion> = Vec::new();
     for member in &members {
         let Some(tally) = tallies.get_mut(&member.group) else { continue };
