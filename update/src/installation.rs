@@ -3,6 +3,7 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use selvedge_proto::text_file;
 use serde::Deserialize;
 
 use crate::status::Results;
@@ -105,7 +106,7 @@ impl Installation {
     }
 
     pub(crate) fn settings(&self) -> Result<Settings, Unsupported> {
-        match std::fs::read_to_string(self.root.join("etc/selvedge/update.toml")) {
+        match text_file::read(&self.root.join("etc/selvedge/update.toml")).map(text_file::with_unix_lines) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Settings::default()),
             text => text.ok().and_then(|text| toml::from_str(&text).ok()).ok_or(Unsupported::InvalidSettings),
         }
@@ -157,5 +158,52 @@ impl Installation {
 
     pub(crate) fn result_of(&self, offer: &Offer) -> Option<Progress> {
         self.results().into_iter().find(|result| result.is_of(offer))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{Signer, installation, put};
+
+    fn saved_forms(text: &str) -> [Vec<u8>; 6] {
+        let marked = format!("\u{feff}{text}");
+        [
+            text.trim_end().into(),
+            text.replace('\n', " \r\n\r\n\t").into_bytes(),
+            text.replace('\n', "\r").into_bytes(),
+            marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+            marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+            marked.into_bytes(),
+        ]
+    }
+
+    #[test]
+    fn settings_and_keys_mean_the_same_however_an_editor_saves_them() {
+        let root = tempfile::tempdir().unwrap();
+        let installation = installation(root.path());
+        for bytes in saved_forms("# Büro\nenabled = false\n") {
+            put(&root.path().join("etc/selvedge/update.toml"), bytes);
+            assert_eq!(installation.permit(Role::Client), Err(Unsupported::Disabled));
+        }
+        let [retired, current] = [1, 2].map(Signer::new);
+        for bytes in saved_forms(&[retired.public_key().replacen('\n', "\n# ", 1), current.public_key()].concat()) {
+            put(&root.path().join("etc/selvedge/release.pub"), bytes);
+            let keys = installation.keys().unwrap();
+            keys.verify(b"", current.sign(b"").as_bytes()).unwrap();
+            assert!(matches!(keys.verify(b"", retired.sign(b"").as_bytes()), Err(Error::UnknownKey)));
+        }
+    }
+
+    #[test]
+    fn a_misspelt_setting_never_leaves_updates_on() {
+        let root = tempfile::tempdir().unwrap();
+        let installation = installation(root.path());
+        for text in
+            ["enabled = False", "enabled = \"false\"", "enabled = 0", "Enabled = false", "[update]\nenabled = false"]
+        {
+            put(&root.path().join("etc/selvedge/update.toml"), text);
+            assert_eq!(installation.permit(Role::Client), Err(Unsupported::InvalidSettings), "{text}");
+        }
     }
 }

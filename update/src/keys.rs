@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use minisign_verify::{PublicKey, Signature};
+use selvedge_proto::text_file;
 
 use crate::installation::Installation;
 use crate::{Error, Unsupported};
@@ -20,15 +21,18 @@ impl Keys {
 
     /// Reads a `release.pub`.
     pub fn load(path: &Path) -> Result<Self, Error> {
-        match std::fs::read_to_string(path) {
+        match text_file::read(path).map(text_file::with_unix_lines) {
             Err(error) if error.kind() == ErrorKind::NotFound => Err(Unsupported::NoKey.into()),
             text => Self::parse(&text.map_err(Error::io("read", path))?),
         }
     }
 
-    /// Parses concatenated minisign public key files.
+    /// Parses concatenated minisign public key files. A `#` comments a key out.
     pub fn parse(text: &str) -> Result<Self, Error> {
-        let lines = text.lines().map(str::trim).filter(|it| !it.is_empty() && !it.starts_with("untrusted comment:"));
+        let lines = text
+            .lines()
+            .map(str::trim)
+            .filter(|it| !it.is_empty() && !it.starts_with('#') && !it.starts_with("untrusted comment:"));
         match lines.map(PublicKey::from_base64).collect::<Result<Vec<_>, _>>() {
             Ok(keys) if !keys.is_empty() => Ok(Self(keys)),
             _ => Err(Error::InvalidKeys),
