@@ -80,7 +80,7 @@ pub struct AdvanceUpdate {
     #[prost(message, required, tag = "2")]
     pub revision: Id,
     /// The step.
-    #[prost(oneof = "UpdateStep", tags = "3, 4, 5, 6, 7, 8")]
+    #[prost(oneof = "UpdateStep", tags = "3, 4, 5, 6, 7, 8, 9")]
     pub step: Option<UpdateStep>,
 }
 
@@ -105,6 +105,9 @@ pub enum UpdateStep {
     /// Records that the backup is written.
     #[prost(message, tag = "8")]
     BackedUp(()),
+    /// Records why the rollout is stalled; empty if it no longer is. Changes only the state: no journal row.
+    #[prost(string, tag = "9")]
+    Stall(String),
 }
 
 /// See [`UpdateStep::Begin`].

@@ -84,6 +84,8 @@ pub(super) fn rewind(draft: &mut Draft, rewind: &RewindTime) -> Result<(), Rejec
     });
     update(draft, |row: &mut UpdatePlan| {
         clamp(&mut row.backup_requested_ms);
+        shift(&mut row.backed_up_ms);
+        clamp(&mut row.stalled_ms);
         row.failure.iter_mut().for_each(|failure| clamp(&mut failure.at_ms));
         row.soak.iter_mut().for_each(|soak| clamp(&mut soak.since_ms));
         row.retries.iter_mut().for_each(|retry| shift(&mut retry.at_ms));

@@ -56,6 +56,15 @@ pub struct UpdatePlan {
     /// The position of the row's last event.
     #[prost(message, required, tag = "16")]
     pub revision: Id,
+    /// Brokers only: when the rollout's last backup was written; 0 if it has none.
+    #[prost(uint64, tag = "17")]
+    pub backed_up_ms: u64,
+    /// What the rollout waits for, if that may need an administrator; otherwise empty.
+    #[prost(string, tag = "18")]
+    pub stall_reason: String,
+    /// When that wait began.
+    #[prost(uint64, tag = "19")]
+    pub stalled_ms: u64,
 }
 
 impl Row for UpdatePlan {

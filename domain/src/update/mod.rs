@@ -12,6 +12,7 @@ mod canary;
 mod fleet;
 mod group;
 mod planner;
+mod stall;
 mod status;
 #[cfg(test)]
 mod tests;

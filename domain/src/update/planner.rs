@@ -13,6 +13,8 @@ use crate::rows::{Broker, UpdateGroup, UpdateMachine, UpdatePlan};
 /// One of this many connected clients updates at a time.
 const CLIENTS_PER_ATTEMPT: usize = 20;
 const BACKUP_TIMEOUT_MS: u64 = 30 * MINUTE_MS;
+/// After a longer pause or wait, the next broker gets a new backup.
+const BACKUP_AGE_MS_MAX: u64 = 60 * MINUTE_MS;
 
 /// Says where each group stands and what its next step is, brokers first. Slow: reads each connected machine's row.
 pub fn assess(state: &State, fleet: &Fleet, now_ms: u64) -> Vec<Assessment> {
@@ -25,7 +27,13 @@ pub fn assess(state: &State, fleet: &Fleet, now_ms: u64) -> Vec<Assessment> {
             planner.hosts.entry(host).or_default().push(member);
         }
     }
-    UpdateGroup::all(state).into_iter().map(|group| planner.assess(state.update_plan(group))).collect()
+    let plans = UpdateGroup::all(state).into_iter().map(|group| state.update_plan(group));
+    let mut groups: Vec<_> = plans.map(|plan| planner.assess(plan)).collect();
+    let stalls: Vec<_> = groups.iter().map(|group| planner.stall_step(group, &groups)).collect();
+    for (group, stall) in groups.iter_mut().zip(stalls) {
+        group.step = group.step.take().or(stall);
+    }
+    groups
 }
 
 pub(super) struct Planner<'a> {
@@ -134,8 +142,9 @@ impl<'a> Planner<'a> {
         candidates.retain(|member| plan.attempt_of(member.machine).is_none());
         // Machines that postponed go last, so that they cannot starve the rest. Restarting an unhealthy one costs least.
         candidates.sort_by_key(|member| (member.observed.is_in(Stage::Postponed), member.observed.is_healthy));
+        let is_backup_old = plan.backed_up_ms != 0 && self.now_ms.saturating_sub(plan.backed_up_ms) > BACKUP_AGE_MS_MAX;
         match self.choose(plan, &candidates, slots)? {
-            Some(_) if plan.needs_backup => self.backup_step(plan).map(Some),
+            Some(_) if plan.needs_backup || is_backup_old => self.backup_step(plan).map(Some),
             begin => Ok(begin.map(UpdateStep::Begin)),
         }
     }

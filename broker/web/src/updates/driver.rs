@@ -81,7 +81,7 @@ fn record(plan: &UpdatePlan, step: &UpdateStep) {
             tracing::warn!(code = "SE0170", version = %plan.target, reason = ?failure.reason, "an update has stopped");
             ("failed", 1)
         }
-        UpdateStep::Soak(_) | UpdateStep::RequestBackup(()) | UpdateStep::BackedUp(()) => return,
+        UpdateStep::Soak(_) | UpdateStep::Stall(_) | UpdateStep::RequestBackup(()) | UpdateStep::BackedUp(()) => return,
     };
     metrics::counter!(UPDATE_ATTEMPTS_TOTAL, "outcome" => outcome).increment(count as u64);
 }

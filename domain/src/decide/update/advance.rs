@@ -29,8 +29,19 @@ pub(in crate::decide) fn advance(draft: &mut Draft, command: &AdvanceUpdate) -> 
         UpdateStep::Fail(failure) => return fail(draft, plan, failure),
         UpdateStep::Settle(attempts) => settle(draft, &mut plan, attempts),
         UpdateStep::Soak(soak) => plan.soak = Some(Soak { since_ms: draft.now_ms(), ..soak.clone() }),
-        UpdateStep::RequestBackup(()) => plan.backup_requested_ms = draft.now_ms(),
-        UpdateStep::BackedUp(()) => plan.needs_backup = false,
+        UpdateStep::RequestBackup(()) => {
+            plan.needs_backup = true;
+            plan.backup_requested_ms = draft.now_ms();
+        }
+        UpdateStep::BackedUp(()) => {
+            plan.needs_backup = false;
+            plan.backed_up_ms = draft.now_ms();
+        }
+        UpdateStep::Stall(reason) => {
+            plan.stall_reason.clone_from(reason);
+            plan.stalled_ms = draft.now_ms();
+            draft.put_quiet(&plan);
+        }
     }
     save(draft, plan);
     Ok(())

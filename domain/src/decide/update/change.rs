@@ -95,6 +95,7 @@ fn apply(state: &State, plan: &mut UpdatePlan, change: &UpdateChange) -> Result<
         UpdateChange::Start(start) => {
             set_target(plan, &start.version);
             plan.needs_backup = plan.group == UpdateGroup::BROKERS && !start.without_backup;
+            plan.backed_up_ms = 0;
         }
         UpdateChange::Configure(settings) => {
             if let Some(window) = &settings.window {

@@ -50,6 +50,7 @@ fn save(draft: &mut Draft, mut plan: UpdatePlan) {
         plan.backup_requested_ms = 0;
     }
     if plan != stored {
+        plan.stall_reason.clear();
         plan.name = plan.group.name(draft.state);
         plan.revision = draft.next_id();
         draft.emit(Event::UpdatePlanPut(plan));

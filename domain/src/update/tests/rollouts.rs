@@ -211,3 +211,40 @@ fn nothing_begins_on_a_partial_list_and_no_broker_restarts_during_a_servers_upda
     *world.machine(LEADER) = running(OLD);
     assert_eq!(world.after(0), [connector]);
 }
+
+#[test]
+fn a_broker_gets_a_new_backup_after_a_long_pause() {
+    let mut world = World::with_brokers_on(OLD);
+    world.change(&[], UpdateChange::Start(StartUpdate { version: NEW.into(), ..StartUpdate::default() }));
+    for broker in FOLLOWERS {
+        assert!(world.after(0).is_empty());
+        let backed_up = advance(&world.plan(LEADER), UpdateStep::BackedUp(()));
+        world.replica.done(Actor::BROKER, backed_up);
+        assert_eq!(world.after(0), [broker]);
+        world.report(broker, Stage::Updated);
+        world.change(&[], UpdateChange::Pause(()));
+        world.after(61);
+        world.change(&[], resume(&[]));
+    }
+    world.change(&[], start());
+    assert_eq!(world.after(0), [LEADER], "the last start asked for no backup");
+}
+
+#[test]
+fn waiting_for_a_manual_broker_is_a_stall_but_waiting_for_a_window_or_a_laptop_is_not() {
+    let mut world = World::with_brokers_on(NEW);
+    let [connector, laptop, canary] = [Connector, Device, Device].map(|kind| world.add(kind));
+    world.fleet.machines.remove(&canary);
+    *world.machine(LEADER) = Observed { unsupported: Some("it runs in a container".into()), ..running(OLD) };
+    world.change(&[UpdateGroup::BROKERS], with_window("05:00-06:00"));
+    world.change(&[], canaries(&[canary], 0));
+    world.change(&[], start());
+    let since_ms = world.replica.now_ms;
+    world.after(0);
+    world.after(60);
+    assert_eq!(world.plan(connector).stall_reason, Wait::OlderBroker("b7".into()).to_string());
+    assert_eq!(world.plan(connector).stalled_ms, since_ms);
+    world.machine(LEADER).unsupported = None;
+    assert!(world.after(0).is_empty());
+    assert!([LEADER, connector, laptop].iter().all(|machine| world.plan(*machine).stall_reason.is_empty()));
+}
