@@ -122,13 +122,15 @@ pub(crate) fn of_cluster(context: &Context, state: &Applied, status: &Status) ->
     findings.extend(agents(context, state));
     findings.extend(portals(context, state));
     findings.extend(certificates(state, &fleet, context.anchors.trust_domain(), status.now_ms));
-    findings.extend(builds::findings(context, state, status));
+    let builds = builds::examine(context, state, status);
+    findings.extend(builds.findings);
     findings.extend(policies(state));
     findings.extend(crate::updates::findings(state));
     findings.extend(access_health::findings(context, state, status));
     let (of_networks, mut notes) = network_health::examine(context, state);
     findings.extend(of_networks);
     notes.extend(super::backups::no_writer(state));
+    notes.extend(builds.note);
     (findings, notes)
 }
 
