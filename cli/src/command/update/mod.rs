@@ -159,6 +159,9 @@ async fn start(client: &Client, args: Start) -> anyhow::Result<ExitCode> {
 async fn change_and_show(client: &Client, route: &str, body: &impl Serialize, groups: &[String]) -> anyhow::Result<()> {
     change(client, route, body).await?;
     match client.read::<UpdateStatus>(PATH, &status::query(groups, 0)).await {
+        Ok(answer) if route == "pause" && answer.groups.iter().all(|group| group.target.is_none()) => {
+            output::line("nothing to pause: no target is set")
+        }
         Ok(answer) => status::print_groups(&answer.groups),
         // A broker may be restarting because of the change.
         Err(error) => output::line(format_args!("the change is saved, but the status is unavailable: {error}")),
