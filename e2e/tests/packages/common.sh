@@ -36,3 +36,12 @@ eventually() {
 serve_wiki() {
   node -e 'require("http").createServer((_, answer) => answer.end("the wiki\n")).listen(8080, process.argv[1])' "$1" &
 }
+
+# check_libraries PROGRAM: it needs nothing but glibc 2.28.
+check_libraries() {
+  local needs newest
+  needs="$(readelf --wide --dynamic --version-info "$1")"
+  if grep NEEDED <<<"$needs" | grep -Ev '\[(lib(c|m|dl|pthread)\.so|ld-linux)'; then fail "$1 needs more than glibc"; fi
+  newest="$(grep -o 'GLIBC_[0-9.]*' <<<"$needs" | sort -V | tail -n 1)"
+  sort -VC <<<"$newest"$'\nGLIBC_2.28' || fail "$1 needs $newest"
+}

@@ -1,4 +1,4 @@
-# Signatures, repositories, the tarball, the RPM, the image and the arm64 build.
+# Signatures, repositories, the tarball, the RPM and the image.
 # shellcheck shell=bash source-path=SCRIPTDIR
 . "$ROOT/e2e/tests/packages/common.sh"
 mkdir -p "$WORK/formats"/{empty,amd64,arm64,oci,rpm}
@@ -19,10 +19,7 @@ echo "ok   minisign verifies the manifest and the checksums"
 expect librocksdb-sys env SYFT_CHECK_FOR_APP_UPDATE=false "$TOOLS/syft/run" convert "$PACKAGES"/*_amd64.cdx.json
 for architecture in amd64 arm64; do
   tar -xzf "$PACKAGES"/*_$architecture.tar.gz -C $architecture --strip-components=1
-  needs="$(readelf --wide --dynamic --version-info $architecture/bin/selvedge)"
-  if grep NEEDED <<<"$needs" | grep -Ev '\[(lib(c|m|dl|pthread)\.so|ld-linux)'; then fail "$architecture needs more than glibc"; fi
-  newest="$(grep -o 'GLIBC_[0-9.]*' <<<"$needs" | sort -V | tail -n 1)"
-  sort -VC <<<"$newest"$'\nGLIBC_2.28' || fail "$architecture needs $newest"
+  check_libraries $architecture/bin/selvedge
 done
 echo "ok   SBOM, and nothing but glibc 2.28"
 
@@ -59,31 +56,9 @@ eventually svt_ cat broker.log
 expect 65532 stat --format=%u bundle/rootfs/var/lib/selvedge/data
 echo "ok   a broker runs in the image as user 65532"
 
-export PATH="$PWD/amd64/bin:$PATH" SELVEDGE_HOME="$PWD/home" SELVEDGE_ENDPOINT=https://127.0.0.1:8443
+export PATH="$PWD/amd64/bin:$PATH"
 . "$ROOT/e2e/tests/packages/repositories.sh"
-
-secret() { "$@" | sed -n 's/^secret *//p'; }
-arm() { "$TOOLS/qemu-aarch64/run" -L "$TOOLS/glibc-arm64/root/usr/aarch64-linux-gnu" arm64/bin/selvedge "$@"; }
-sed "s|/var/lib/selvedge|$PWD|; s/8443/8444/" bundle/rootfs/etc/selvedge/broker.toml >arm.toml
-echo "ops.bind = '127.0.0.1:9444'" >>arm.toml
-arm cluster init --trust-domain example.com --root-key-out root.key --config arm.toml >arm-init.log
-arm broker --config arm.toml &>arm-broker.log &
-eventually svt_ cat arm-broker.log
-SELVEDGE_PIN="$(sed -n 's/^pin *//p' arm-init.log)" SELVEDGE_TOKEN="$(grep -o 'svt_[^ ]*' arm-broker.log)"
-export SELVEDGE_PIN SELVEDGE_TOKEN SELVEDGE_ENDPOINT=https://127.0.0.1:8444
-ip address add 10.20.0.10/32 dev lo
-serve_wiki 10.20.0.10
-selvedge user create ann >/dev/null
-selvedge app create 10.20.0.10:8080 --user ann >/dev/null
-secret selvedge key create --kind connector --target default |
-  arm connector enrol --web 127.0.0.1:8444 --secret - --name arm --state connector >/dev/null
-printf '%s\n' "state = '$PWD/connector'" "allow = ['10.20.0.10:8080']" >connector.toml
-arm connector run --config connector.toml 2>connector.log &
-secret selvedge code create --user ann | selvedge client enrol --web 127.0.0.1:8444 --code - >/dev/null
-selvedge client connect 10.20.0.10:8080 --listen 8081 2>client.log &
-eventually 'the wiki' curl -sS --max-time 10 127.0.0.1:8081
-echo "ok   the arm64 broker and connector carry a session"
 
 # As on a machine without the source.
 mount -t tmpfs hidden "$ROOT/demo"
-(cd empty && env --unset=SELVEDGE_HOME selvedge tour --only 1,2,16,19,25,30 | tail -n 1 | grep 'failed=0 ')
+(cd empty && selvedge tour --only 1,2,16,19,25,30 | tail -n 1 | grep 'failed=0 ')

@@ -1,4 +1,5 @@
-# Installs from the signed repositories with apt and dnf, each time into a new Debian root. Sourced by formats.sh.
+# Installs from the signed repositories with apt and dnf, each time into a new Debian root. Sourced by formats.sh,
+# which runs the broker.
 # shellcheck shell=bash
 
 # new_root URL KEY: sets `system` to a root with both repositories. TLS is not verified: the signatures must suffice.
@@ -47,7 +48,7 @@ cp -rs "$PACKAGES" static
 python3 -m http.server --bind 127.0.0.1 --directory static 8000 &>static.log &
 eventually Selvedge curl -sS $static/InRelease
 
-for url in $static "$SELVEDGE_ENDPOINT/download"; do
+for url in $static https://127.0.0.1:8443/download; do
   for manager in apt dnf; do
     new_root "$url" "$url/release.asc"
     "install_with_$manager" &>install.log || fail "$(cat install.log)"
