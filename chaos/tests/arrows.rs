@@ -12,7 +12,7 @@ const ARROWS: [(&str, &[&str]); 31] = [
     ("types", &[]),
     ("proto", &[]),
     ("acme", &["proto", "types"]),
-    ("update", &["types"]),
+    ("update", &["proto", "types"]),
     ("domain", &["types"]),
     ("api", &["domain"]),
     ("storage", &["types"]),

@@ -126,6 +126,7 @@ pub(crate) fn of_cluster(context: &Context, state: &Applied, status: &Status) ->
     findings.extend(builds.findings);
     findings.extend(policies(state));
     findings.extend(crate::updates::findings(state));
+    findings.extend(crate::updates::stalls(state, status.now_ms));
     findings.extend(access_health::findings(context, state, status));
     let (of_networks, mut notes) = network_health::examine(context, state);
     findings.extend(of_networks);
