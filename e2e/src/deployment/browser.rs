@@ -13,7 +13,7 @@ pub struct BrowserScript(Command);
 impl Deployment {
     /// Prepares a script that signs in at the first broker as the owner. Screenshots go to `target/tmp/console`.
     pub fn browser_script(&self, name: &str, args: &[&str]) -> BrowserScript {
-        let target = self.bin.ancestors().nth(2).expect("the binary is in a profile's directory");
+        let target = crate::binary().ancestors().nth(2).expect("the binary is in a profile's directory");
         let mut command = Command::new(tool("playwright-core"));
         command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/console").join(name)).arg(tool("chromium"));
         command.arg(format!("https://{}", self.brokers[0].web)).arg(&self.owner_token);
