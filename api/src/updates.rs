@@ -42,7 +42,7 @@ pub struct UpdateGroupView {
     /// The state of the rollout.
     #[schema(value_type = RolloutState)]
     pub state: Open<RolloutState>,
-    /// Which machines are updating, what the rollout waits for, or why it failed.
+    /// Which machines are updating, what the rollout waits for, why it failed, or what remains once it is done.
     pub detail: Option<String>,
     /// The ID of the member whose failure stopped the rollout.
     pub failed_machine: Option<String>,
@@ -68,7 +68,10 @@ impl UpdateGroupView {
 
     /// The state with its detail.
     pub fn summary(&self) -> String {
-        summary(&self.state, self.detail.as_deref())
+        match self.detail.as_deref() {
+            Some(remaining) if self.is(RolloutState::Done) => format!("remaining: {remaining}"),
+            detail => summary(&self.state, detail),
+        }
     }
 
     /// The canaries and their soak time, if there are any.

@@ -43,6 +43,7 @@ run(async ({ page, menu, go, field, check }) => {
   // The broker does not run under systemd.
   assert.equal(await heading(), 'The update to 98.0.0 is blocked');
   assert.match(await row('dc-1').innerText(), /Manual: /);
+  assert.match(await row('connectors/here').innerText(), /Remaining: 1 offline, 1 to update by hand/);
   await check('updates-blocked');
 
   await go('button', 'Pause all');

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use selvedge_api::updates::{MachineState, MachineVersion, ReleaseView, UpdateGroupView, UpdateStatus};
+use selvedge_api::updates::{MachineState, MachineVersion, ReleaseView, RolloutState, UpdateGroupView, UpdateStatus};
 use selvedge_domain::State as Applied;
 use selvedge_domain::command::Subject;
 use selvedge_domain::rows::{Device, Sighting, UpdateGroup, UpdateMachine, User};
@@ -66,6 +66,8 @@ struct Tally<'a> {
     expected: Version,
     machines: usize,
     current: usize,
+    /// The other members, by the reason why a finished rollout has left them out.
+    remaining: BTreeMap<&'static str, usize>,
 }
 
 fn report(
@@ -100,6 +102,9 @@ fn report(
         let is_current = progress.state == MachineState::Current;
         tally.machines += 1;
         tally.current += usize::from(is_current);
+        if let Some(reason) = reason_left_out(progress.state) {
+            *tally.remaining.entry(reason).or_default() += 1;
+        }
         if machines.len() > limit || (filter.outdated && is_current) || Some(sort_key(member.subject)) <= after {
             continue;
         }
@@ -134,12 +139,24 @@ fn report(
 impl<'a> Tally<'a> {
     fn new(state: &Applied, assessment: &'a Assessment) -> Self {
         let expected = assessment.plan.target_version().unwrap_or_else(Version::current);
-        Self { assessment, name: assessment.plan.group.name(state), expected, machines: 0, current: 0 }
+        Self {
+            assessment,
+            name: assessment.plan.group.name(state),
+            expected,
+            machines: 0,
+            current: 0,
+            remaining: BTreeMap::new(),
+        }
     }
 
     fn into_view(self, rollouts: &Rollouts, members: &[Member]) -> UpdateGroupView {
         let plan = &self.assessment.plan;
-        let progress = rollouts.progress(self.assessment);
+        let mut progress = rollouts.progress(self.assessment);
+        if progress.state == RolloutState::Done && !self.remaining.is_empty() {
+            let counts: Vec<String> =
+                self.remaining.iter().map(|(reason, count)| format!("{count} {reason}")).collect();
+            progress.detail = Some(counts.join(", "));
+        }
         let own_failure = plan.failure.as_ref().filter(|failure| failure.group == plan.group);
         let canary = |machine: &UpdateMachine| {
             let member = members.iter().find(|it| Some(it.subject) == machine.subject && it.group == plan.group)?;
@@ -162,6 +179,18 @@ impl<'a> Tally<'a> {
             canary_count: plan.canaries.count.max(u32::from(has_substitute)),
             soak_s: plan.soak_ms / 1_000,
         }
+    }
+}
+
+fn reason_left_out(state: MachineState) -> Option<&'static str> {
+    match state {
+        MachineState::Current => None,
+        // Any other outdated machine would keep the rollout going.
+        MachineState::Outdated => Some("to update with a broker"),
+        MachineState::Updating => Some("updating"),
+        MachineState::Failed | MachineState::Skipped => Some("skipped"),
+        MachineState::Manual => Some("to update by hand"),
+        MachineState::Offline => Some("offline"),
     }
 }
 
