@@ -209,7 +209,7 @@ pub fn row(event: &Event) -> Value {
                 "soak": r.soak.as_ref().map(|it| it.phase().name()), "skipped": list(&r.skipped),
                 "updating": list(&updating), "withdrawn": list(&withdrawn), "postponed": list(&postponed),
                 "needs_backup": r.needs_backup, "backup_requested": r.backup_requested_ms != 0,
-                "failure": r.failure.as_ref().map(ToString::to_string),
+                "failure": r.failure.as_ref().map(ToString::to_string), "updated": r.updated.join(", "),
             })
         }
         Event::CaPut(r) => {

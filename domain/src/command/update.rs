@@ -136,6 +136,9 @@ pub struct SettleAttempts {
     /// Machines that get more time.
     #[prost(message, repeated, tag = "4")]
     pub extended: Vec<UpdateMachine>,
+    /// The machines among `ended` that run the new version.
+    #[prost(message, repeated, tag = "5")]
+    pub updated: Vec<UpdateMachine>,
 }
 
 /// See [`UpdateStep::Fail`].

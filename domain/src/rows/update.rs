@@ -65,6 +65,9 @@ pub struct UpdatePlan {
     /// When that wait began.
     #[prost(uint64, tag = "19")]
     pub stalled_ms: u64,
+    /// The machines that finished last, each with its name and new version, for audit records.
+    #[prost(string, repeated, tag = "20")]
+    pub updated: Vec<String>,
 }
 
 impl Row for UpdatePlan {

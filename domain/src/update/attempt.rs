@@ -43,6 +43,10 @@ impl Planner<'_> {
                 Verdict::Fail(reason) if is_wanted => {
                     return Some(UpdateStep::Fail(FailUpdate { machine: Some(machine), reason }));
                 }
+                Verdict::End if self.has_succeeded(attempt) => {
+                    settle.ended.push(machine);
+                    settle.updated.push(machine);
+                }
                 Verdict::End | Verdict::Postpone | Verdict::Fail(_) => settle.ended.push(machine),
             }
         }
@@ -92,7 +96,7 @@ impl Planner<'_> {
         if let Some(failed) = report.filter(|report| report.stage == Stage::Failed) {
             return Some(Verdict::Fail(failed.reason.clone()));
         }
-        if attempt.version.parse::<Version>().is_ok_and(|version| observed.has_reached(&version)) {
+        if self.has_succeeded(attempt) {
             return (observed.is_healthy || plan.group != UpdateGroup::BROKERS).then_some(Verdict::End);
         }
         if observed.unsupported.is_some() {
@@ -127,6 +131,11 @@ impl Planner<'_> {
             || plan.spares_sessions_of(observed)
             || (plan.group == UpdateGroup::BROKERS && self.check_brokers_healthy(Some(attempt.machine)).is_err())
             || self.state.rows::<UpdatePlan>().any(objects)
+    }
+
+    fn has_succeeded(&self, attempt: &UpdateAttempt) -> bool {
+        let Ok(version) = attempt.version.parse::<Version>() else { return false };
+        self.fleet.get(attempt.machine).is_some_and(|observed| observed.has_reached(&version))
     }
 
     fn extend(&self, attempt: &UpdateAttempt) -> Verdict {

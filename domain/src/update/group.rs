@@ -85,7 +85,7 @@ impl UpdateGroup {
         if self == Self::CLIENTS { CLIENT_ATTEMPTS_MAX } else { 1 }
     }
 
-    pub(super) fn noun(self) -> &'static str {
+    pub(crate) fn noun(self) -> &'static str {
         if self == Self::CLIENTS { "client" } else { self.kind().as_str() }
     }
 }

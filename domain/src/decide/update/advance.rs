@@ -124,7 +124,14 @@ fn settle(draft: &mut Draft, plan: &mut UpdatePlan, settle: &SettleAttempts) {
         draft.put_quiet(&*plan);
     }
     plan.retries.retain(|retry| !settle.ended.contains(&retry.machine));
+    if !settle.updated.is_empty() {
+        plan.updated.clear();
+    }
     for mut attempt in std::mem::take(&mut plan.attempts) {
+        if settle.updated.contains(&attempt.machine) {
+            let name = attempt.machine.name(draft.state);
+            plan.updated.push(format!("{} {name} to {}", plan.group.noun(), attempt.version));
+        }
         if attempt.withdrawn_ms == 0 && settle.withdrawn.contains(&attempt.machine) {
             attempt.withdrawn_ms = now_ms;
         }

@@ -20,6 +20,9 @@ fn brokers_update_after_a_backup_with_the_leader_last_and_before_other_machines(
     }
     assert!(world.after(0).is_empty());
     assert_eq!(world.status(connector), Status::Done);
+    let last = world.replica.changes.events.last().unwrap();
+    let changes = crate::audit::changes(None, &world.replica.state, std::slice::from_ref(last));
+    assert_eq!(changes[0].new["updated"], "connector m101 to 2.0.0");
 }
 
 #[test]
