@@ -11,7 +11,7 @@ use windows_sys::Win32::System::Threading::CREATE_NO_WINDOW;
 use winreg::HKLM;
 use winreg::enums::{KEY_ALL_ACCESS, REG_OPTION_VOLATILE};
 
-use crate::os::pure::resolver_plan::{self, Changes, PREFIX, Rule};
+use crate::os::pure::resolver_plan::{self, Changes, Rule};
 
 pub(crate) const NAME: &str = "name resolution policy rules";
 
