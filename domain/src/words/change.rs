@@ -179,6 +179,7 @@ fn irregular(action: &str, actor: &str, target: &str, changes: &[Value]) -> Opti
             let former = changes.iter().find_map(|change| change["old"]["user_name"].as_str())?;
             format!("{actor} renamed {former} to {target}")
         }
+        "update.advance" => format!("{actor} updated {}", changes.first()?["new"]["updated"].as_str()?),
         "update.fail" => format!("{actor} stopped an update, because {}", changes.first()?["new"]["failure"].as_str()?),
         "logout.refused" => format!("{actor} was signed out because their identity provider refused them"),
         "mode.put" => format!("{actor} set {target} to {}", changes.first()?["new"]["mode"].as_str()?),
