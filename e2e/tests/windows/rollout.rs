@@ -62,6 +62,8 @@ fn a_user_signs_in_to_what_the_installer_has_set_up_and_its_removal_leaves_only_
     assert!(!unix_path(INSTALLED).exists() && !at_logon().contains("Selvedge"));
     assert!(ok(client(&["service", "uninstall"])).contains("not installed"));
     assert!(unix_path(r"C:\ProgramData\Selvedge\client\identity.pem").exists());
+    // Otherwise an administrator's `login` would find the cluster in that state.
+    fs::remove_dir_all(unix_path(r"C:\ProgramData\Selvedge\client")).unwrap();
     assert_eq!(exits(in_home("none", client(&["login", "--code"])), 2), without_cluster);
 }
 
