@@ -87,7 +87,7 @@ unblock
 
 must office "sudo mount -t tmpfs -o size=4m,mode=755 full $installer"
 refused 2.0.0 'not enough disk space'
-expect 'not enough disk space' result
+expect 'not enough disk space' shown office
 survives 'a full disk'
 must office "sudo umount --lazy $installer"
 
