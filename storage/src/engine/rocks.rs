@@ -49,6 +49,7 @@ pub struct Rocks {
 impl Rocks {
     /// Opens or creates the state database.
     pub fn open_state(path: &Path) -> Result<Rocks, Error> {
+        #[cfg(target_arch = "x86_64")]
         check_processor()?;
         std::fs::create_dir_all(path).map_err(Error::io("create", path))?;
         let options = options();
@@ -70,6 +71,7 @@ impl Rocks {
     /// Opens a database read-only at its current contents, without the event journal. Takes no lock and writes no
     /// files, not even RocksDB's info log.
     pub fn look_at(path: &Path) -> Result<Rocks, Error> {
+        #[cfg(target_arch = "x86_64")]
         check_processor()?;
         let mut options = Options::default();
         options.set_info_logger(InfoLogger::new_callback_logger(LogLevel::Fatal, |_, _| ()));
@@ -198,6 +200,7 @@ fn seq_of(key: &[u8]) -> u64 {
 }
 
 /// RocksDB is compiled for the CPU instructions set in `.cargo/config.toml`.
+#[cfg(target_arch = "x86_64")]
 fn check_processor() -> Result<(), Error> {
     if is_x86_feature_detected!("sse4.2") && is_x86_feature_detected!("pclmulqdq") {
         return Ok(());
