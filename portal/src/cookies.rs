@@ -11,12 +11,17 @@ use selvedge_proto::browser_grant::Unverified;
 use selvedge_proto::control::BrowserGrant;
 use selvedge_proto::identity::sha256;
 
+use super::target::OWN;
+
 /// What all names begin with. `__Host-` makes browsers reject one that another host or an unencrypted page has set.
 const PREFIX: &str = "__Host-selvedge";
 const SECRET: &str = "__Host-selvedge-secret";
 const GRANT: &str = "__Host-selvedge-grant";
 /// Followed by `-` and an attempt's ID; holds its secret. Earlier portals set it with this very name, and the ID as its value.
 const ATTEMPT: &str = "__Host-selvedge-attempt";
+/// Followed by `-` and an attempt's ID; carries a grant from the start page to a host name below it.
+const HANDOVER: &str = "__Secure-selvedge-handover";
+const HANDOVER_LIFE_S: u32 = 300;
 /// Holds a piece of a long URL, and is sent only to the path that leads back there.
 const PARKED: &str = "__Secure-selvedge-url";
 /// Bytes of a URL in one cookie, and in all of them.
@@ -109,6 +114,19 @@ pub(super) fn set_grant(headers: &mut HeaderMap, secret: &[u8; 32], signed: &[u8
     set(headers, GRANT, &URL_SAFE_NO_PAD.encode(signed), reach);
 }
 
+/// Leaves a grant for the host names below `domain`, where no script can read it. An empty grant deletes the cookie.
+pub(super) fn hand_over(headers: &mut HeaderMap, domain: &str, attempt: &str, grant: &str) {
+    if decoded::<16>(attempt.as_bytes()).is_some() {
+        let life_s = if grant.is_empty() { 0 } else { HANDOVER_LIFE_S };
+        set_at(headers, &format!("{OWN}granted; Domain={domain}"), &format!("{HANDOVER}-{attempt}"), grant, life_s);
+    }
+}
+
+/// The grants that [`hand_over`] has left. Another host of the domain could have set some.
+pub(super) fn handed_over(request: &HeaderMap) -> impl Iterator<Item = &str> {
+    named(request, HANDOVER).map(|(_, grant)| grant)
+}
+
 /// Forgets the key and the grant, and notes that the user wanted that.
 pub(super) fn sign_out(headers: &mut HeaderMap) {
     set(headers, SECRET, "", Reach::SameSite);
@@ -173,7 +191,7 @@ fn decoded<const N: usize>(text: &[u8]) -> Option<[u8; N]> {
 /// Returns true if a cookie is, or hides, one of ours.
 fn is_ours(cookie: &[u8]) -> bool {
     let has = |name: &str| cookie.windows(name.len()).any(|part| part.eq_ignore_ascii_case(name.as_bytes()));
-    has(PREFIX) || has(PARKED)
+    has(PREFIX) || has(PARKED) || has(HANDOVER)
 }
 
 /// Leaves a request with the application's own cookies, in one header as HTTP/1.1 requires.

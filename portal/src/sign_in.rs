@@ -2,7 +2,8 @@
 //!
 //! The application's host gives it a secret, and sends it to the start page with the secret's hash. The start page's own
 //! secret is the key of the user's login; if there is no login yet, a broker provides one first. That key signs a grant for
-//! the application's host and the hash, and the browser carries the grant back.
+//! the application's host and the hash, and the browser carries the grant back: in a cookie if that host is below the start
+//! page's, and otherwise in the URL, where the application's service worker can read it.
 //!
 //! In a group without a start page, the application's host takes its place, and gets a login that is valid only there.
 //!
@@ -121,12 +122,20 @@ pub(super) async fn authorize(asked: &Asked<'_>) -> Result<Response, Problem> {
     if !asked.site.has_start_page() {
         return Ok(back_to(asked, &asked.parameter("to")));
     }
-    let query = query(&[
-        ("grant", &URL_SAFE_NO_PAD.encode(grant)),
-        ("attempt", &asked.parameter("attempt")),
-        ("to", &asked.parameter("to")),
-    ]);
-    Ok(pages::redirect(&format!("{}{OWN}granted?{query}", asked.site.origin(&application.hostname))))
+    let (grant, attempt) = (URL_SAFE_NO_PAD.encode(grant), asked.parameter("attempt"));
+    let granted = format!("{}{OWN}granted", asked.site.origin(&application.hostname));
+    let query = query(&[("attempt", &attempt), ("to", &asked.parameter("to"))]);
+    if !shares_cookies(&asked.hostname, &hostname) {
+        return Ok(pages::redirect(&format!("{granted}?grant={grant}&{query}")));
+    }
+    let mut response = pages::redirect(&format!("{granted}?{query}"));
+    cookies::hand_over(response.headers_mut(), &asked.hostname, &attempt, &grant);
+    Ok(response)
+}
+
+/// Returns true if the start page can set a cookie for a host name. Browsers refuse that for a top-level domain.
+fn shares_cookies(start: &str, hostname: &str) -> bool {
+    start.contains('.') && hostname.strip_suffix(start).is_some_and(|labels| labels.ends_with('.'))
 }
 
 /// Sends a browser from the start page to a broker, to come back to `next`. With `anew`, the user has to prove who they
@@ -207,11 +216,18 @@ pub(super) fn granted(asked: &Asked<'_>) -> Result<Response, Problem> {
     if !has_cookies(asked) {
         return repeat(asked)?.ok_or(Problem::Outdated);
     }
-    let Some(secret) = awaited(asked) else { return Ok(back_to(asked, &asked.parameter("to"))) };
-    let grant = Grant::bound(asked.parameter("grant").as_bytes(), &asked.hostname, &secret).ok_or(Problem::Outdated)?;
     let mut response = back_to(asked, &asked.parameter("to"));
-    cookies::set_grant(response.headers_mut(), &secret, &grant.signed, reach(asked));
-    cookies::end_attempts(&asked.head.headers, response.headers_mut());
+    if let Some(secret) = awaited(asked) {
+        let bound = |text: &str| Grant::bound(text.as_bytes(), &asked.hostname, &secret);
+        let grant =
+            bound(&asked.parameter("grant")).or_else(|| cookies::handed_over(&asked.head.headers).find_map(bound));
+        cookies::set_grant(response.headers_mut(), &secret, &grant.ok_or(Problem::Outdated)?.signed, reach(asked));
+        cookies::end_attempts(&asked.head.headers, response.headers_mut());
+    }
+    // Last, so that another tab never has the attempt without its grant.
+    if shares_cookies(asked.site.hostname(), &asked.hostname) {
+        cookies::hand_over(response.headers_mut(), asked.site.hostname(), &asked.parameter("attempt"), "");
+    }
     Ok(response)
 }
 

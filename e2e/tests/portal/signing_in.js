@@ -13,7 +13,7 @@ const { chromium } = require('playwright-core');
 const [executablePath, port, selvedge, dir, part, argument] = process.argv.slice(2);
 const TABS = 20;
 const PASSWORD = 'twelve characters and more';
-const url = (name, path = '/') => `https://${name}.portal.test:${port}${path}`;
+const url = (name, path = '/') => `https://${name === 'chat' ? 'chat.apps' : name}.portal.test:${port}${path}`;
 
 /** Checks one of our own pages. */
 async function check(page, name, heading) {

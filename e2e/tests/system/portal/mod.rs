@@ -68,18 +68,20 @@ impl Front {
         ));
     }
 
-    /// Presents `NAME.internal` as `NAME.portal.test`, to the group `sales`.
-    fn present(&self, name: &str, port: u16, more: &str) {
+    /// Presents `NAME.internal` as `LABELS.portal.test`, to the group `sales`. The name is the first label.
+    fn present(&self, labels: &str, port: u16, more: &str) {
+        let name = labels.split('.').next().expect("a label");
         self.apply(&format!(
             "kind: Segment\nname: {name}\nhosts: [{name}.internal]\ntcp: [{port}]\nconnector_groups: [here]\n---\n\
              kind: Policy\nname: {name}\nallow: {{groups: [sales], segments: [{name}]}}\n---\n\
-             kind: WebApplication\nname: {name}\nhostname: {name}.portal.test\nportal_group: partners\nsegment: {name}\n{more}"
+             kind: WebApplication\nname: {name}\nhostname: {labels}.portal.test\nportal_group: partners\nsegment: {name}\n{more}"
         ));
     }
 
     /// Writes a certificate that is signed by itself, and returns its file and that of its key.
-    fn certificate(&self, file: &str, name: &str) -> [PathBuf; 2] {
-        let own = rcgen::generate_simple_self_signed([name.to_owned()]).expect("a certificate");
+    fn certificate(&self, file: &str, names: &str) -> [PathBuf; 2] {
+        let own = rcgen::generate_simple_self_signed(names.split(' ').map(str::to_owned).collect::<Vec<_>>())
+            .expect("a certificate");
         [("crt", own.cert.pem()), ("key", own.signing_key.serialize_pem())].map(|(extension, pem)| {
             let path = self.shop.deployment.path(&format!("{file}.{extension}"));
             std::fs::write(&path, pem).expect("a file");
@@ -88,7 +90,7 @@ impl Front {
     }
 
     fn in_files(&self) -> String {
-        let [certificate, key] = self.certificate("public", "*.portal.test");
+        let [certificate, key] = self.certificate("public", "*.portal.test *.apps.portal.test");
         format!("[[certificates]]\ncertificate = {certificate:?}\nkey = {key:?}\n")
     }
 

@@ -10,7 +10,8 @@ use selvedge_e2e::{binary, free_ports, http_get, text, tool, wait};
 use super::visitor::{Page, Visitor};
 use super::{APP, Front, START};
 
-const CHAT: &str = "chat.portal.test";
+/// Below the start page, unlike [`APP`].
+const CHAT: &str = "chat.apps.portal.test";
 const TABS: usize = 20;
 /// Where the screenshots go.
 const SHOTS: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/signing-in");
@@ -18,7 +19,7 @@ const SHOTS: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/signing-in");
 /// A portal with two applications.
 fn front() -> Front {
     let front = Front::open();
-    front.present("chat", front.application.address.port(), "");
+    front.present("chat.apps", front.application.address.port(), "");
     let mut ann = front.ann();
     wait("the second application", || ann.open(&front.url(CHAT, "/")).status == 200);
     front
@@ -290,6 +291,21 @@ fn a_login_that_took_too_long_begins_again_for_the_same_page() {
     assert!(page.status == 410 && page.text.contains("in your terminal"), "{page:?}");
 }
 
+#[test]
+#[ignore = "interop"]
+fn whoever_chooses_the_secret_and_reads_the_redirect_gets_no_grant_below_the_start_page() {
+    let front = front();
+    let (mut ann, mut worker) = (front.ann(), Visitor::new("nobody"));
+    let location = |page: &Page| page.headers["location"].to_str().expect("text").to_owned();
+    let authorize = location(&worker.get(&front.url(CHAT, "/.selvedge/sign-in")));
+    let redirect = ann.get(&authorize);
+    assert_eq!(worker.get(&location(&redirect)).status, 400);
+    assert_eq!(worker.get(&front.url(CHAT, "/")).status, 401);
+    assert!(redirect.headers["set-cookie"].to_str().expect("text").contains("; HttpOnly"));
+    assert_eq!(ann.finish(redirect).status, 200);
+    assert!(!ann.cookies.keys().any(|(_, name)| name.contains("handover")), "{:?}", ann.cookies);
+}
+
 /// Runs a part of `signing_in.js`.
 fn in_chromium(front: &Front, args: &[&str]) {
     let [playwright, chromium] = ["playwright-core", "chromium"].map(tool);
@@ -325,7 +341,7 @@ fn a_browser_restores_twenty_tabs_with_each_kind_of_account() {
 fn no_service_worker_keeps_its_user_from_signing_in_or_out() {
     let front = Front::open();
     let [address] = free_ports();
-    for name in ["chat", "files", "code", "lab"] {
+    for name in ["chat.apps", "files", "code", "lab"] {
         front.present(name, address.port(), "");
     }
     front.ann();

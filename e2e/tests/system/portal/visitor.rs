@@ -25,7 +25,7 @@ pub struct Visitor {
     user: &'static str,
     pub runtime: Runtime,
     client: reqwest::Client,
-    /// By host and name. A space and the path follow the name, unless the path is `/`.
+    /// By host, or a dot and the domain, and name. A space and the path follow the name, unless the path is `/`.
     pub cookies: BTreeMap<(String, String), String>,
     /// The keys of `cookies`, in the order in which they were first set. Browsers send them in that order.
     order: Vec<(String, String)>,
@@ -55,7 +55,7 @@ impl Visitor {
     pub fn new(user: &'static str) -> Self {
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let mut client = reqwest::Client::builder().tls_danger_accept_invalid_certs(true).no_proxy();
-        for name in [START, APP, "chat.portal.test", "nothing.portal.test"] {
+        for name in [START, APP, "chat.portal.test", "chat.apps.portal.test", "nothing.portal.test"] {
             client = client.resolve(name, ([127, 0, 0, 1], 0).into());
         }
         let client = client.redirect(reqwest::redirect::Policy::none()).read_timeout(10 * DEADLINE).build();
@@ -162,7 +162,8 @@ impl Visitor {
     }
 
     fn cookies_at(&self, hostname: &str, path: &str) -> String {
-        let mut own: Vec<_> = self.cookies.iter().filter(|((host, _), _)| host == hostname).collect();
+        let matches = |host: &str| host == hostname || host.starts_with('.') && hostname.ends_with(host);
+        let mut own: Vec<_> = self.cookies.iter().filter(|((host, _), _)| matches(host)).collect();
         own.sort_by_key(|(key, _)| self.order.iter().position(|known| known == *key));
         let sent = own.into_iter().filter_map(|((_, name), value)| {
             let (name, within) = name.split_once(' ').unwrap_or((name, "/"));
@@ -175,7 +176,8 @@ impl Visitor {
         let (name, value) = cookie.split(';').next().and_then(|pair| pair.split_once('=')).expect("a name and a value");
         let path = cookie.split("; ").find_map(|part| part.strip_prefix("Path=").or(part.strip_prefix("path=")));
         let name = path.filter(|path| *path != "/").map_or(name.to_owned(), |path| format!("{name} {path}"));
-        let key = (hostname.to_owned(), name);
+        let domain = cookie.split("; ").find_map(|part| part.strip_prefix("Domain="));
+        let key = (domain.map_or(hostname.to_owned(), |domain| format!(".{domain}")), name);
         if value.is_empty() {
             self.cookies.remove(&key);
         } else if self.cookies.insert(key.clone(), value.to_owned()).is_none() {
