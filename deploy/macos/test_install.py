@@ -87,7 +87,7 @@ class Installer(unittest.TestCase):
         self.assertIn("does not match", self.download("Darwin", "arm64", checksum="0" * 64, code=2))
         self.assertEqual(self.files(), [])
 
-    def test_the_download_script_checks_the_signature_with_the_machines_keys(self):
+    def test_the_download_script_checks_the_signature_with_the_machines_keys_or_else_the_brokers(self):
         minisign = subprocess.check_output([ROOT / "scripts/tool", "minisign"], text=True).strip()
         tools = self.work / "tools"
         keys = self.disk / "etc/selvedge/release.pub"
@@ -121,14 +121,22 @@ class Installer(unittest.TestCase):
             publish(self.archive.read_bytes(), "new")
             self.download("Darwin", "arm64")
 
-    def download(self, system, machine, *arguments, checksum=None, code=0):
+        old, untrusted = ((self.work / f"{key}.pub").read_text().split()[-1] for key in ["old", "untrusted"])
+        publish(self.archive.read_bytes(), "untrusted")
+        self.assertIn("not signed by a key in", self.download("Darwin", "arm64", keys=untrusted, code=2))
+        keys.unlink()
+        self.assertIn("that the broker trusts", self.download("Darwin", "arm64", keys=old, code=2))
+        self.assertNotIn("not checked", self.download("Darwin", "arm64", keys=f"{old} {untrusted}"))
+        self.assertIn("not checked", self.download("Darwin", "arm64"))
+
+    def download(self, system, machine, *arguments, checksum=None, keys="", code=0):
         """Runs a broker's install.sh as if on another machine, with a folder in place of the broker."""
         served = self.work / "download"
         served.mkdir(exist_ok=True)
         content = self.archive.read_bytes()
         (served / self.archive.name).write_bytes(content)
         (served / "SHA256SUMS").write_text(f"{checksum or hashlib.sha256(content).hexdigest()}  {self.archive.name}\n")
-        script = (ROOT / "broker/web/src/download/install.sh").read_text()
+        script = (ROOT / "broker/web/src/download/install.sh").read_text().replace("@KEYS@", keys)
         script = script.replace("@URL@", self.work.as_uri()).replace("@PACKAGES@", self.archive.name)
         mocks = f'id() {{ echo 0; }}\nuname() {{ if [ "$1" = -s ]; then echo {system}; else echo {machine}; fi; }}\n'
         (self.work / "download.sh").write_text(mocks + script)

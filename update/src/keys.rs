@@ -11,7 +11,7 @@ use crate::{Error, Unsupported};
 
 /// One or more minisign public keys. A signature by any of them is accepted.
 #[derive(Clone, Debug)]
-pub struct Keys(Vec<PublicKey>);
+pub struct Keys(Vec<(String, PublicKey)>);
 
 impl Keys {
     /// The keys that this machine trusts: the administrator's if there are any, otherwise the package's.
@@ -33,16 +33,24 @@ impl Keys {
             .lines()
             .map(str::trim)
             .filter(|it| !it.is_empty() && !it.starts_with('#') && !it.starts_with("untrusted comment:"));
-        match lines.map(PublicKey::from_base64).collect::<Result<Vec<_>, _>>() {
+        match lines
+            .map(|line| PublicKey::from_base64(line).map(|key| (line.to_owned(), key)))
+            .collect::<Result<Vec<_>, _>>()
+        {
             Ok(keys) if !keys.is_empty() => Ok(Self(keys)),
             _ => Err(Error::InvalidKeys),
         }
     }
 
+    /// The keys in base64, separated by spaces.
+    pub fn to_base64(&self) -> String {
+        self.0.iter().map(|(text, _)| text.as_str()).collect::<Vec<_>>().join(" ")
+    }
+
     pub(crate) fn verify(&self, message: &[u8], signature: &[u8]) -> Result<(), Error> {
         let signature = Signature::decode(&String::from_utf8_lossy(signature)).map_err(|_| Error::InvalidSignature)?;
         let mut error = Error::UnknownKey;
-        for key in &self.0 {
+        for (_, key) in &self.0 {
             match key.verify(message, &signature, false) {
                 Ok(()) => return Ok(()),
                 Err(minisign_verify::Error::UnexpectedKeyId) => {}

@@ -8,6 +8,8 @@ set -eu
 
 url='@URL@'
 packages='@PACKAGES@'
+# The release keys that the broker trusts, for a machine that has none.
+broker_keys='@KEYS@'
 
 stop() {
   echo "install: $*" >&2
@@ -35,7 +37,7 @@ choose() {
   fi
 }
 
-# Prints the file with the release keys that this machine trusts. A key from the broker would prove nothing.
+# Prints the file with the release keys that this machine trusts.
 key_file() {
   for folder in /etc /usr/local/share /usr/share; do
     [ -e "${DESTDIR:-}$folder/selvedge/release.pub" ] && echo "${DESTDIR:-}$folder/selvedge/release.pub" && return 0
@@ -56,9 +58,20 @@ is_signed_by() {
     openssl pkeyutl -verify -rawin -pubin -keyform DER -inkey "$dir/key" -sigfile "$dir/signature" -in "$dir/digest"
 }
 
+warn_unchecked() { echo "install: the signature was not checked: $*" >&2; }
+
 check_signature() {
+  if keys="$(key_file)"; then
+    trusted="in $keys"
+  elif [ -n "$broker_keys" ]; then
+    keys="$dir/keys" trusted="that the broker trusts"
+    echo "$broker_keys" | tr ' ' '\n' >"$keys"
+  else
+    warn_unchecked "neither this machine nor the broker has a release key"
+    return
+  fi
   if ! has minisign && ! openssl pkeyutl -help 2>&1 | grep -q rawin; then
-    echo "install: the signature was not checked: that needs minisign or OpenSSL 3" >&2
+    warn_unchecked "that needs minisign or OpenSSL 3"
     return
   fi
   curl -fsS --retry 5 -o "$dir/manifest.minisig" "$url/download/$manifest.minisig" ||
@@ -66,20 +79,22 @@ check_signature() {
   while read -r key || [ -n "$key" ]; do
     case $key in RW*) is_signed_by "${key%%[[:space:]]*}" >/dev/null 2>&1 && return ;; esac
   done <"$keys"
-  stop "$manifest is not signed by a key in $keys"
+  stop "$manifest is not signed by a key $trusted"
 }
 
-# Checks the package against its release's manifest, which must be signed if this machine has a release key.
+# Checks the package against its release's signed manifest, which is required if this machine has a release key.
 verify() {
   actual="$(sha256 <"$dir/$package")"
   manifest="${package%_*}.manifest.json"
   if curl -fs --retry 5 -o "$dir/manifest" "$url/download/$manifest"; then
-    if keys="$(key_file)"; then check_signature; fi
+    check_signature
     tr -d ' \n' <"$dir/manifest" | tr '{' '\n' | grep -F "\"$package\"" | grep -qF "\"${actual%% *}\"" ||
       stop "$package does not match $manifest: copy it to the broker again"
   elif keys="$(key_file)"; then
     stop "cannot download $manifest, which $keys must verify: copy it and its signature to the broker"
-  elif sum="$(curl -fs "$url/download/SHA256SUMS" | grep -F " $package")"; then
+  else
+    warn_unchecked "the broker has no $manifest"
+    sum="$(curl -fs "$url/download/SHA256SUMS" | grep -F " $package")" || return 0
     [ "${actual%% *}" = "${sum%% *}" ] || stop "$package does not match SHA256SUMS: copy it to the broker again"
   fi
 }

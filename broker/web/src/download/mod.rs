@@ -29,6 +29,7 @@ use parking_lot::Mutex;
 use selvedge_api::health::Finding;
 use selvedge_proto::places::{Places, prefix};
 use selvedge_proto::relay::BrokerUpdate;
+use selvedge_update::Keys;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::io::ReaderStream;
@@ -151,7 +152,8 @@ async fn script(State(context): State<Arc<Context>>) -> Response {
     let packages = context.offered_packages().await;
     let names: Vec<_> = packages.iter().map(|package| package.name.as_str()).collect();
     let url = context.login.public_url.replace('\'', "%27");
-    let text = SCRIPT.replace("@PACKAGES@", &names.join(" ")).replace("@URL@", &url);
+    let keys = Keys::installed().map(|keys| keys.to_base64()).unwrap_or_default();
+    let text = SCRIPT.replace("@KEYS@", &keys).replace("@PACKAGES@", &names.join(" ")).replace("@URL@", &url);
     ([(header::CONTENT_TYPE, "text/plain; charset=utf-8")], text).into_response()
 }
 
