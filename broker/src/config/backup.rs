@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::audit::Age;
-use super::layers::Layers;
+use super::layers::{Layers, Origin, Shown};
 use super::{Config, SealConfig};
 use crate::web::backup::{Bucket, Settings, Source, Storage};
 
@@ -54,8 +54,10 @@ fn is_url(text: &str, schemes: &[&str]) -> bool {
 }
 
 impl Config {
-    /// What to back up, given the file that this configuration was read from.
-    pub fn backup_source(&self, file: &Path) -> Source {
+    /// What to back up, given the file that this configuration was read from and the origins of its values.
+    pub fn backup_source(&self, file: &Path, shown: &[Shown]) -> Source {
+        let overrides = shown.iter().filter(|it| matches!(it.origin, Origin::Variable(_) | Origin::Flag(_)));
+        let overrides = overrides.filter_map(|it| Some(format!("{} = {}\n", it.field, it.value.as_ref()?))).collect();
         let mut files = vec![self.web.certificate.clone(), self.web.key.clone(), self.country_db.clone()];
         if let Some(acme) = &self.acme {
             files.extend([acme.ca.clone(), acme.eab_key_file.clone()]);
@@ -74,6 +76,7 @@ impl Config {
             issuer_dir: self.issuer_dir(),
             seal: self.issuer_seal(),
             config: file.to_owned(),
+            overrides,
             files: files.into_iter().flatten().collect(),
         }
     }

@@ -423,7 +423,8 @@ impl Broker {
         tasks.spawn(stop.clone().run_until_cancelled_owned(web::alerts::record_availability(context.clone())));
         if home.roles.contains(&BrokerRole::Web) {
             let interval = if is_test { TEST_CHECK_INTERVAL } else { login::CHECK_INTERVAL };
-            tasks.spawn(web::backup::schedule(context.clone(), config.backup_source(&sources.file), stop.clone()));
+            let source = config.backup_source(&sources.file, &loaded.shown);
+            tasks.spawn(web::backup::schedule(context.clone(), source, stop.clone()));
             tasks.spawn(login::recheck(context.clone(), interval, stop.clone()));
             tasks.spawn(stop.clone().run_until_cancelled_owned(web::mirror_releases(context.clone())));
             tasks.spawn(stop.clone().run_until_cancelled_owned(context.clone().announce_packages()));

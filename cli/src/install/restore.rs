@@ -61,7 +61,7 @@ pub(super) async fn restore(
         config
     };
     // Files that were copied here by hand may belong to another user.
-    let named = config.backup_source(&service.config()).files;
+    let named = config.backup_source(&service.config(), &[]).files;
     let existing: Vec<&Path> = named.iter().map(PathBuf::as_path).filter(|path| path.exists()).collect();
     service.check(&existing)?;
     let written = output::moment(backup.manifest.time_ms);

@@ -234,6 +234,8 @@ impl FirstStart {
         }
         // An order that this short run abandons would count against the authority's limits.
         command.env("SELVEDGE_BROKER_ACME_AGREE_TO_TERMS", "false");
+        // A backup would record these overrides.
+        command.env("SELVEDGE_BROKER_BACKUP_ENABLED", "false");
         end_with_this_process(&mut command);
         let mut this =
             Self(command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().context("cannot start the broker")?);

@@ -76,6 +76,30 @@ fn failures_are_named_and_leave_the_last_backup_usable() {
 }
 
 #[test]
+fn a_restriction_from_a_variable_survives_a_restore() {
+    let mut deployment = Deployment::start(binary(), 1);
+    for (name, value) in [("WEB_ADMIN_FROM", "127.0.0.0/8"), ("AUDIT_MAX_AGE", "400d"), ("LIMITS_SESSIONS", "9000")] {
+        deployment.env.push((format!("SELVEDGE_BROKER_{name}"), value.to_owned()));
+    }
+    deployment.kill_broker(0);
+    deployment.start_broker(0);
+    let [key, volume] = ["recovery.key", "volume"].map(|name| deployment.path(name));
+    let made = deployment.json(&["backup", "init", "--recovery-key-out", text(&key), "--json"]);
+    let file = made["backups"][0]["location"].as_str().expect("a path");
+
+    fs::create_dir(&volume).expect("a directory");
+    let mut restore = Command::new(binary());
+    restore.args(["setup", "--foreground", "--restore", file, "--recovery-key", text(&key)]);
+    let output =
+        restore.env("SELVEDGE_VOLUME", &volume).env("SELVEDGE_HOME", volume.join("home")).output().expect("it runs");
+    assert!(output.status.success(), "{}", said(&output));
+    let restored = fs::read_to_string(volume.join("restored.toml")).expect("the settings");
+    for setting in [r#"admin_from = "127.0.0.0/8""#, r#"max_age = "400d""#, "sessions = 9000"] {
+        assert!(restored.contains(setting), "{restored}");
+    }
+}
+
+#[test]
 fn setup_restores_a_lost_server_from_one_file() {
     const MACHINES: [(&str, &[(&str, &str)]); 2] =
         [("old", &[("internet", "198.51.100.11/24")]), ("new", &[("internet", "198.51.100.12/24")])];

@@ -1,17 +1,19 @@
 //! What a backup contains. Unpacked, it is one directory without subdirectories.
 
 use std::fs::{self, File};
-use std::io::{self, BufReader, BufWriter};
+use std::io::{self, BufReader, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 
 use selvedge_broker_audit::totals::Totals;
 use selvedge_broker_core::issuer::{Issuer, Seal};
 use selvedge_domain::rows::Broker;
+use selvedge_proto::text_file;
 use serde::{Deserialize, Serialize};
+use toml::{Table, Value};
 
 use super::archive::{self, Writer, create_private};
 use super::key::{PUBLIC_FILE, PublicKey, RecoveryKey};
-use super::{Backups, Error};
+use super::{Backups, Error, Source};
 use crate::Context;
 
 /// The entry with the cluster's state.
@@ -89,7 +91,7 @@ pub(super) fn pack(context: &Context, backups: &Backups, key: &PublicKey, time_m
     };
     add_optional(TOTALS, totals_of(&source.broker), export_totals(&context.totals, &staging.join(TOTALS)))?;
     add_optional(SECRETS, "the key to stored secrets".to_owned(), File::open(source.node_dir.join(SECRETS)))?;
-    add_optional(CONFIG, "the configuration".to_owned(), File::open(&source.config))?;
+    add_optional(CONFIG, "the configuration".to_owned(), export_config(source, &staging.join(CONFIG)))?;
     for (number, original) in source.files.iter().enumerate() {
         let name = format!("file-{number}");
         if add_optional(&name, format!("`{}`", original.display()), File::open(original))? {
@@ -106,6 +108,24 @@ pub(super) fn pack(context: &Context, backups: &Backups, key: &PublicKey, time_m
 
 fn totals_of(broker: &str) -> String {
     format!("the totals of broker `{broker}`")
+}
+
+/// The configuration file with its overrides, so that a restore does not drop a restriction.
+fn export_config(source: &Source, path: &Path) -> io::Result<File> {
+    if source.overrides.is_empty() {
+        return File::open(&source.config);
+    }
+    let parse = |text: &str| text.parse::<Table>().map_err(|error| io::Error::other(error.message()));
+    let mut settings = parse(&text_file::read(&source.config)?)?;
+    for (key, value) in parse(&source.overrides)? {
+        match (settings.get_mut(&key), value) {
+            // `peer_via` is a single setting.
+            (Some(Value::Table(section)), Value::Table(fields)) if key != "peer_via" => section.extend(fields),
+            (_, value) => drop(settings.insert(key, value)),
+        }
+    }
+    create_private(path)?.write_all(settings.to_string().as_bytes())?;
+    File::open(path)
 }
 
 fn export_totals(totals: &Totals, path: &Path) -> io::Result<File> {

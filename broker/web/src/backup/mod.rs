@@ -135,6 +135,8 @@ pub struct Source {
     pub seal: Seal,
     /// Its configuration file.
     pub config: PathBuf,
+    /// The settings from variables and flags, in TOML.
+    pub overrides: String,
     /// The files that the configuration names.
     pub files: Vec<PathBuf>,
 }

@@ -44,6 +44,7 @@ fn backups(broker: &str) -> Backups {
         issuer_dir: "issuer".into(),
         seal: Seal::File("seal.key".into()),
         config: "broker.toml".into(),
+        overrides: String::new(),
         files: Vec::new(),
     };
     Backups::new(source, [1; 16], 7)

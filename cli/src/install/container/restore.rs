@@ -87,7 +87,7 @@ pub(super) async fn restore(file: &Path, key: &Path, args: &Setup, volume: &Volu
     }
     output::line(format_args!(
         "\nEarlier tokens and sign-ins are revoked, and every user and machine is quarantined. Next:\n\
-         1. Start the container as `{}`, with its earlier variables: backups do not contain them.\n\
+         1. Start the container as `{}`, with its earlier variables.\n\
          2. In the container, set up the owner's account again:\nselvedge user reset {} --owner\n\
          3. Repeat every change since the backup that took access away: users, machines, groups and policies.\n\
          4. Let the others back in:\nselvedge cluster release --everything {}\n\
