@@ -38,6 +38,7 @@ while IFS='|' read -r machine line; do
     ;;
   *)
     printed="$(on "$machine" "${line/TOKEN/$token}" 2>&1)" || fail "$printed"
+    [[ $printed != *'signature was not checked'* ]] || fail "$printed"
     [[ $line == *selvedge_* || $line == *'sudo sh' ]] || echo "$printed"
     token="$(grep -om 1 '[a-z]*@[^ ]*/svj1[^ ]*' <<<"$printed" || echo "$token")"
     link="$(grep -o 'https://.*/login/invitation.*' <<<"$printed" || echo "$link")"
@@ -92,7 +93,11 @@ for name in sin-1 iad-1 access office laptop; do
   before="$(on $name "$started")"
   on $name 'sudo apt install /tmp.deb' &>upgrade.log || fail "$(cat upgrade.log)"
   [[ $(on $name "$started") != "$before" ]] || fail "the upgrade does not restart the service of $name"
-  eventually healthy administer health
+  case $name in
+  sin-1 | iad-1) eventually 'brokers run different builds' administer health ;;
+  access) eventually 'but these connectors run' administer health ;;
+  *) eventually healthy administer health ;;
+  esac
   eventually 'the wiki' on laptop 'curl -sS --max-time 5 http://wiki.internal:8080/'
 done
 echo "ok   an upgrade, machine by machine"
