@@ -22,7 +22,7 @@ impl Keys {
     /// Reads a `release.pub`.
     pub fn load(path: &Path) -> Result<Self, Error> {
         match text_file::read(path).map(text_file::with_unix_lines) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Err(Unsupported::NoKey.into()),
+            Err(error) if error.kind() == ErrorKind::NotFound && !path.is_symlink() => Err(Unsupported::NoKey.into()),
             text => Self::parse(&text.map_err(Error::io("read", path))?),
         }
     }

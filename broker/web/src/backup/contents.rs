@@ -111,12 +111,20 @@ fn totals_of(broker: &str) -> String {
 }
 
 /// The configuration file with its overrides, so that a restore does not drop a restriction.
-fn export_config(source: &Source, path: &Path) -> io::Result<File> {
+pub(super) fn export_config(source: &Source, path: &Path) -> io::Result<File> {
     if source.overrides.is_empty() {
         return File::open(&source.config);
     }
     let parse = |text: &str| text.parse::<Table>().map_err(|error| io::Error::other(error.message()));
-    let mut settings = parse(&text_file::read(&source.config)?)?;
+    let text = text_file::read(&source.config)?;
+    let Ok(mut settings) = parse(&text) else {
+        // Somebody may be editing it. A restore stops at the same error, until they repair the file.
+        let overrides = source.overrides.replace('\n', "\n# ");
+        let text =
+            format!("{text}\n# Also set by variables and flags; add these when you repair the file:\n# {overrides}\n");
+        create_private(path)?.write_all(text.as_bytes())?;
+        return File::open(path);
+    };
     for (key, value) in parse(&source.overrides)? {
         match (settings.get_mut(&key), value) {
             // `peer_via` is a single setting.

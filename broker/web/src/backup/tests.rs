@@ -130,3 +130,15 @@ fn unfinished_setup_becomes_a_finding_within_a_working_day_and_a_failure_at_once
     known.failure = Some("full".to_owned());
     assert_eq!(kind(&known, true, NOW_MS, Duration::ZERO), "backup_failing");
 }
+
+#[test]
+fn a_configuration_with_a_syntax_error_is_saved_with_its_overrides() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut source = backups("fra").source;
+    source.config = dir.path().join("broker.toml");
+    source.overrides = "[backup]\nkeep = 3\n".to_owned();
+    fs::write(&source.config, "[web").unwrap();
+    let saved = super::contents::export_config(&source, &dir.path().join("copy")).unwrap();
+    let saved = std::io::read_to_string(saved).unwrap();
+    assert!(saved.starts_with("[web\n") && saved.contains("# [backup]\n# keep = 3"), "{saved}");
+}

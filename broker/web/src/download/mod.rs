@@ -29,10 +29,12 @@ use parking_lot::Mutex;
 use selvedge_api::health::Finding;
 use selvedge_proto::places::{Places, prefix};
 use selvedge_proto::relay::BrokerUpdate;
-use selvedge_update::Keys;
+use selvedge_update::{Keys, Unsupported};
 use tokio::sync::{Semaphore, mpsc};
+use tokio::task::spawn_blocking;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::io::ReaderStream;
+use tracing::warn;
 
 use crate::auth::Need;
 use crate::listener::Source;
@@ -148,13 +150,25 @@ fn user_agent(headers: &HeaderMap) -> &str {
     headers.get(header::USER_AGENT).and_then(|value| value.to_str().ok()).unwrap_or("")
 }
 
-async fn script(State(context): State<Arc<Context>>) -> Response {
+async fn script(State(context): State<Arc<Context>>) -> Result<Response, Problem> {
     let packages = context.offered_packages().await;
     let names: Vec<_> = packages.iter().map(|package| package.name.as_str()).collect();
     let url = context.login.public_url.replace('\'', "%27");
-    let keys = Keys::installed().map(|keys| keys.to_base64()).unwrap_or_default();
+    let keys = script_keys(spawn_blocking(Keys::installed).await.map_err(|error| Problem::internal(&error))?)?;
     let text = SCRIPT.replace("@KEYS@", &keys).replace("@PACKAGES@", &names.join(" ")).replace("@URL@", &url);
-    ([(header::CONTENT_TYPE, "text/plain; charset=utf-8")], text).into_response()
+    Ok(([(header::CONTENT_TYPE, "text/plain; charset=utf-8")], text).into_response())
+}
+
+/// A script without keys skips the signature, so a damaged `release.pub` must not count as an absent one.
+fn script_keys(installed: Result<Keys, selvedge_update::Error>) -> Result<String, Problem> {
+    match installed {
+        Ok(keys) => Ok(keys.to_base64()),
+        Err(selvedge_update::Error::Unsupported(Unsupported::NoKey)) => Ok(String::new()),
+        Err(error) => {
+            warn!(%error, "cannot serve the install script");
+            Err(Problem::unavailable("no_key", "this broker's `release.pub` is damaged or unreadable: see its log"))
+        }
+    }
 }
 
 async fn file(

@@ -11,13 +11,13 @@ use axum::routing::get;
 use selvedge_proto::relay::ReleaseChunkRequest;
 use selvedge_storage::room::Usage;
 use selvedge_update::testing::Signer;
-use selvedge_update::{Manifest, Version};
+use selvedge_update::{Keys, Manifest, Version};
 use tempfile::TempDir;
 
 use super::cache::Cache;
 use super::origin::{Error, Origin, require_package};
 use super::source_url::SourceUrl;
-use super::{folder, read_chunk};
+use super::{folder, read_chunk, script_keys};
 use crate::Site;
 
 const DEB: &str = "selvedge_1.2.0_amd64.deb";
@@ -198,4 +198,16 @@ fn a_source_url_is_a_web_folder_without_secrets() {
     for url in ["a.example", "file:///srv", "https://ann:secret@a.example", "https://a.example/?token=x"] {
         assert!(SourceUrl::new(url, &version(), &[]).is_err(), "{url}");
     }
+}
+
+#[test]
+fn the_install_script_lacks_keys_only_if_their_file_is_absent() {
+    let dir = TempDir::new().unwrap();
+    let path = dir.path().join("release.pub");
+    let keys = || script_keys(Keys::load(&path)).ok();
+    assert_eq!(keys(), Some(String::new()));
+    std::os::unix::fs::symlink("target", &path).unwrap();
+    assert_eq!(keys(), None);
+    fs::write(&path, "damaged").unwrap();
+    assert_eq!(keys(), None);
 }
