@@ -129,6 +129,9 @@ class Installer(unittest.TestCase):
         self.assertNotIn("not checked", self.download("Darwin", "arm64", keys=f"{old} {untrusted}"))
         self.assertIn("not checked", self.download("Darwin", "arm64"))
 
+    def test_a_broker_with_a_key_must_have_the_manifest(self):
+        self.assertIn("copy it and its signature", self.download("Darwin", "arm64", keys="RWkey", code=2))
+
     def download(self, system, machine, *arguments, checksum=None, keys="", code=0):
         """Runs a broker's install.sh as if on another machine, with a folder in place of the broker."""
         served = self.work / "download"

@@ -1,5 +1,6 @@
 //! The table `backup`: when and where a broker writes backups.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -57,7 +58,9 @@ impl Config {
     /// What to back up, given the file that this configuration was read from and the origins of its values.
     pub fn backup_source(&self, file: &Path, shown: &[Shown]) -> Source {
         let overrides = shown.iter().filter(|it| matches!(it.origin, Origin::Variable(_) | Origin::Flag(_)));
-        let overrides = overrides.filter_map(|it| Some(format!("{} = {}\n", it.field, it.value.as_ref()?))).collect();
+        // A key of `peer_via` can be given twice. The last one counts, and TOML allows only one.
+        let overrides: BTreeMap<_, _> = overrides.filter_map(|it| Some((&it.field, it.value.as_ref()?))).collect();
+        let overrides = overrides.iter().map(|(field, value)| format!("{field} = {value}\n")).collect();
         let mut files = vec![self.web.certificate.clone(), self.web.key.clone(), self.country_db.clone()];
         if let Some(acme) = &self.acme {
             files.extend([acme.ca.clone(), acme.eab_key_file.clone()]);

@@ -193,6 +193,14 @@ fn proxied_links_can_be_set_in_a_file_and_in_a_variable() {
 }
 
 #[test]
+fn a_backup_has_the_last_value_of_a_repeated_key() {
+    let file = File::new(GOOD);
+    let sources = with(&[("SELVEDGE_BROKER_PEER_VIA", "a:1=b:1,a:1=c:1")], &[], file.sources());
+    let loaded = Config::read(&sources).unwrap();
+    assert_eq!(loaded.config.backup_source(&sources.file, &loaded.shown).overrides, "peer_via.\"a:1\" = \"c:1\"\n");
+}
+
+#[test]
 fn only_one_seal_may_be_configured() {
     let file = File::new(&format!("{GOOD}[seal]\nfile = \"/k\"\nenv = \"KEY\"\n"));
     assert_eq!(file.problems(&file.sources()), ["broker.toml:12: `seal.file` and `seal.env` are mutually exclusive"]);

@@ -82,7 +82,7 @@ check_signature() {
   stop "$manifest is not signed by a key $trusted"
 }
 
-# Checks the package against its release's signed manifest, which is required if this machine has a release key.
+# Checks the package against its release's signed manifest, which is required if this machine or the broker has a release key.
 verify() {
   actual="$(sha256 <"$dir/$package")"
   manifest="${package%_*}.manifest.json"
@@ -90,8 +90,8 @@ verify() {
     check_signature
     tr -d ' \n' <"$dir/manifest" | tr '{' '\n' | grep -F "\"$package\"" | grep -qF "\"${actual%% *}\"" ||
       stop "$package does not match $manifest: copy it to the broker again"
-  elif keys="$(key_file)"; then
-    stop "cannot download $manifest, which $keys must verify: copy it and its signature to the broker"
+  elif key_file >/dev/null || [ -n "$broker_keys" ]; then
+    stop "cannot download $manifest: copy it and its signature to the broker"
   else
     warn_unchecked "the broker has no $manifest"
     sum="$(curl -fs "$url/download/SHA256SUMS" | grep -F " $package")" || return 0
