@@ -101,6 +101,7 @@ impl Affected {
             | Event::SitePut(_)
             | Event::PlacementPut(_)
             | Event::PortalGroupPut(_)
+            | Event::PhoneAccessPut(_)
             | Event::WebApplicationPut(_)
             | Event::ClusterPut(_) => self.all = true,
             Event::UserPut(user) => self.user(user.id()),

@@ -90,7 +90,7 @@ impl State {
         let has_enrolled = |it: &Enrolled| self.by_id::<Workload>(it.id).is_none_or(|row| row.instances > 0);
         let lost = Certificate { authority, knows: Some(authority), ..Certificate::default() };
         let all = EnrolKind::WITH_ID.into_iter().flat_map(|kind| self.all_enrolled(kind));
-        all.filter(|it| !it.revoked && !others.contains(&it.subject) && has_enrolled(it))
+        all.filter(|it| !it.revoked && !others.contains(&it.subject) && has_enrolled(it) && !self.is_phone(it.id))
             .map(|it| Holder::new(it.subject, it.name, lost.clone()))
             .collect()
     }

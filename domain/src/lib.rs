@@ -26,6 +26,7 @@ pub mod logo;
 pub mod mistakes;
 pub mod path;
 pub mod permission;
+pub mod phone;
 pub mod policy;
 pub mod posture;
 pub mod prune;

@@ -4,8 +4,8 @@
 #![allow(missing_docs, reason = "only tests use this")]
 
 use crate::command::{
-    Actor, Apply, ApplyPut, Body, CaStep, ChangeCa, Command, CreateEnrolKey, Dedupe, Enrol, InitCluster, Outcome,
-    PutBroker, PutDirectory, RejectedCode, UserFields,
+    Actor, AddSecretKey, Apply, ApplyPut, Body, CaStep, ChangeCa, Command, CreateEnrolKey, Dedupe, Enrol, InitCluster,
+    Outcome, PutBroker, PutDirectory, PutSealingKey, RejectedCode, SetPhoneKey, UserFields,
 };
 use crate::id::Id;
 use crate::limits::LEASE_MS_DEFAULT;
@@ -186,6 +186,18 @@ pub const SEALING_KEY: [u8; 32] = [3; 32];
 pub fn authority(serial: u64) -> rows::CaAuthority {
     let shares = vec![rows::KeyShare { node: NODE, sealed: vec![1], sealing_key: SEALING_KEY.to_vec() }];
     rows::CaAuthority { serial, fingerprint: format!("pin{serial}"), own_expires_ms: u64::MAX, imported: None, shares }
+}
+
+/// The commands with which [`NODE`] creates the first key of the scope `brokers`.
+pub fn first_cluster_key() -> [Body; 2] {
+    let key = AddSecretKey { scope: rows::SecretScope::Brokers as i32, number: 1, shares: authority(0).shares };
+    [Body::PutSealingKey(PutSealingKey { public_key: SEALING_KEY.to_vec() }), Body::AddSecretKey(key)]
+}
+
+/// A WireGuard key for a portal group, under [`first_cluster_key`].
+pub fn phone_key(group: Id, public_key: [u8; 32]) -> Body {
+    let private_key = rows::Sealed { scope: rows::SecretScope::Brokers as i32, key: 1, bytes: vec![1] };
+    Body::SetPhoneKey(SetPhoneKey { group, public_key: public_key.to_vec(), private_key })
 }
 
 pub fn change_ca(state: &State, step: CaStep) -> ChangeCa {

@@ -115,10 +115,11 @@ pub fn row(event: &Event) -> Value {
             "key": id(r.key), "key_sha256": hex::encode(&r.key_sha256), "made": id(r.made),
             "node": r.node.to_string(), "at_ms": r.at_ms,
         }),
-        Event::DevicePut(r) => json!({
-            "id": id(r.id), "user": id(r.user), "name": r.name, "key_sha256": hex::encode(&r.key_sha256),
-            "generation": r.generation, "revoked": r.revoked, "enrolled_ms": r.enrolled_ms,
-            "vouched_epoch": r.vouched_epoch, "disabled": r.disabled,
+        Event::DevicePut(r) => device(r),
+        Event::PhoneAccessPut(r) => json!({
+            "id": r.group.to_string(), "disabled": !r.enabled, "endpoint": r.endpoint, "groups": ids(&r.groups),
+            "all_applications": r.all_applications, "applications": ids(&r.applications),
+            "application_groups": ids(&r.application_groups), "public_key": hex::encode(&r.public_key),
         }),
         Event::WorkloadPut(r) => json!({
             "id": id(r.id), "name": r.name, "instances": r.instances, "generation": r.generation,
@@ -253,6 +254,20 @@ pub fn row(event: &Event) -> Value {
     }
 }
 
+fn device(r: &rows::Device) -> Value {
+    let mut fields = json!({
+        "id": id(r.id), "user": id(r.user), "name": r.name, "key_sha256": hex::encode(&r.key_sha256),
+        "generation": r.generation, "revoked": r.revoked, "enrolled_ms": r.enrolled_ms,
+        "vouched_epoch": r.vouched_epoch, "disabled": r.disabled,
+    });
+    if let Some(phone) = &r.phone {
+        fields["phone"] = true.into();
+        fields["portal_group"] = id(Some(phone.group));
+        fields["made_by"] = maker(&phone.maker).into();
+    }
+    fields
+}
+
 fn availability(r: &rows::Availability) -> Value {
     json!({
         "connector": id(r.connector), "broker": r.broker.to_string(), "stream": r.stream, "up": r.up, "down": r.down,
@@ -288,6 +303,7 @@ fn table(number: u32) -> &'static str {
         Some(Table::Organisation) => "organisation",
         Some(Table::PortalGroup) => "portal_group",
         Some(Table::WebApplication) => "web_application",
+        Some(Table::PhoneAccess) => "phone_access",
         Some(Table::Posture) => "posture",
         Some(Table::Connector) => "connector",
         Some(Table::Gateway) => "gateway",

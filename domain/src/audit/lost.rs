@@ -13,7 +13,7 @@ use crate::state::{IndexKey, Table};
 use crate::{Id, State};
 
 /// The tables that decide access, their kinds in audit records, and the fields that matter; all, if none is named.
-const KINDS: [(Table, &str, &[&str]); 17] = [
+const KINDS: [(Table, &str, &[&str]); 18] = [
     (Table::Policy, "Policy", &[]),
     (Table::Segment, "Segment", &[]),
     (Table::SegmentGroup, "SegmentGroup", &[]),
@@ -26,6 +26,7 @@ const KINDS: [(Table, &str, &[&str]); 17] = [
     (Table::Enforcement, "mode", &[]),
     (Table::PortalGroup, "PortalGroup", &[]),
     (Table::WebApplication, "WebApplication", &[]),
+    (Table::PhoneAccess, "phone access", &[]),
     (Table::AccessRequest, "access request", &[]),
     (Table::Directory, "directory", &["login"]),
     (Table::Group, "group", &["display_name", "external_id", "users", "expires"]),

@@ -10,6 +10,7 @@ mod tests;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
+use crate::enrolled::Home;
 use crate::event::MembersChanged;
 use crate::policy::Principal;
 use crate::rows::{self, Row};
@@ -198,6 +199,7 @@ listed! {
     Cluster ClusterPut "cluster",
     Ca CaPut "certificate authority",
     UpdatePlan UpdatePlanPut "update plan",
+    PhoneAccess PhoneAccessPut "phone access",
 }
 
 struct States<'a> {
@@ -229,6 +231,10 @@ impl States<'_> {
         let user = self.user_of(old_put.as_ref().unwrap_or(event));
         let name = ["name", "user_name", "display_name", "field", "fingerprint"].into_iter().find_map(text);
         let name = name.or_else(|| Some(self.find(|state| state.by_id::<rows::User>(user?))?.user_name));
+        let name = match event {
+            Event::PhoneAccessPut(row) => self.find(|state| Home::PortalGroup.name(state, row.group)),
+            _ => name,
+        };
         let id = ["id", "node", "object", "device"].into_iter().find_map(text).unwrap_or_default();
         let mut change = Change {
             kind: kind.to_owned(),

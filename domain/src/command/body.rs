@@ -279,6 +279,15 @@ pub enum Body {
     /// Takes the next step in a group's rollout.
     #[prost(message, tag = "161")]
     AdvanceUpdate(AdvanceUpdate),
+    /// Replaces the phone settings of a portal group, and keeps its WireGuard key.
+    #[prost(message, tag = "170")]
+    SetPhoneAccess(SetPhoneAccess),
+    /// Stores a WireGuard key for a portal group that has none.
+    #[prost(message, tag = "171")]
+    SetPhoneKey(SetPhoneKey),
+    /// Enrols a phone for a user, who has yet to sign in on it.
+    #[prost(message, tag = "172")]
+    AddPhone(AddPhone),
     /// Renames an administrator token.
     #[cfg(feature = "next")]
     #[prost(message, tag = "1000")]
@@ -341,6 +350,8 @@ impl Body {
             Self::OrderCertificate(order) if order.needs_version_4() => 4,
             Self::RecoverFromTheft(_) | Self::ChangeCa(_) => 4,
             Self::ChangeUpdates(_) | Self::AdvanceUpdate(_) => 4,
+            Self::SetPhoneAccess(_) | Self::SetPhoneKey(_) | Self::AddPhone(_) => 4,
+            Self::LogIn(LogIn { on: Some(LogInOn::NewPhone(_)), .. }) => 4,
             Self::CertificateIssued(it) if it.authority != 0 || it.knows.is_some() || !it.replaces.is_empty() => 4,
             Self::Join(join) if join.authority != 0 || join.knows.is_some() => 4,
             Self::ChangeUser(ChangeUser { change: Some(UserChange::Rename(_)), .. }) => 4,
@@ -413,6 +424,7 @@ impl Body {
             // Any broker that has a key may share it.
             | Self::ShareSecretKey(_)
             | Self::ResealSecrets(_)
+            | Self::SetPhoneKey(_)
             // The leader, and an issuer for its backup.
             | Self::AdvanceUpdate(_)
             // The edge for devices, and `web` for device management systems.

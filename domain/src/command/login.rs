@@ -31,7 +31,7 @@ pub struct LogIn {
     #[prost(message, optional, tag = "7")]
     pub refresh_token: Option<Sealed>,
     /// Where the user logs in.
-    #[prost(oneof = "LogInOn", tags = "8, 9, 10, 13, 14")]
+    #[prost(oneof = "LogInOn", tags = "8, 9, 10, 13, 14, 18")]
     pub on: Option<LogInOn>,
     /// What the provider says about the user, by the names that policies use.
     #[prost(btree_map = "string, message", tag = "11")]
@@ -68,6 +68,9 @@ pub enum LogInOn {
     /// A browser at a portal.
     #[prost(message, tag = "14")]
     Portal(Browser),
+    /// A phone to enrol. Since version 4.
+    #[prost(message, tag = "18")]
+    NewPhone(super::NewPhone),
 }
 
 /// A device that is enrolled by a login.

@@ -3,6 +3,7 @@
 use crate::rows::{
     Account, Device, Directory, EnrolKey, EnrolKind, JoinRule, Login, Maker, PortalGroup, PortalToken, Token, User,
 };
+use crate::state::Table;
 use crate::{Id, Permission, State};
 
 /// Every kind of credential. Certificates belong to enrolled identities, which are revoked as a whole.
@@ -24,11 +25,13 @@ pub enum CredentialKind {
     PortalToken,
     /// Admits the holders of another issuer's tokens.
     JoinRule,
+    /// A phone's WireGuard key, which acts as its user while they are signed in on the phone.
+    Phone,
 }
 
 impl CredentialKind {
     /// Every kind.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::AdminToken,
         Self::ScimToken,
         Self::JoinToken,
@@ -37,6 +40,7 @@ impl CredentialKind {
         Self::Login,
         Self::PortalToken,
         Self::JoinRule,
+        Self::Phone,
     ];
 
     /// The permission with which an administrator creates one; none if only users do.
@@ -44,7 +48,7 @@ impl CredentialKind {
         match self {
             Self::AdminToken => Some(Permission::Own),
             Self::ScimToken | Self::Invitation | Self::JoinRule => Some(Permission::Manage),
-            Self::JoinToken | Self::Code | Self::PortalToken => Some(Permission::Enrol),
+            Self::JoinToken | Self::Code | Self::PortalToken | Self::Phone => Some(Permission::Enrol),
             Self::Login => None,
         }
     }
@@ -161,6 +165,21 @@ impl State {
                         generation: row.generation,
                         expires_ms: Some(row.expires_ms),
                         ..new(row.id(), "portal token", row.name, row.maker)
+                    });
+                }
+            }
+            // Saves reading every device.
+            CredentialKind::Phone if self.count(Table::PhoneAccess) == 0 => {}
+            CredentialKind::Phone => {
+                let rows: Vec<Device> =
+                    user.map_or_else(|| self.rows().collect(), |user| self.devices_of(user).collect());
+                for row in rows {
+                    let Some(phone) = self.current_phone(&row) else { continue };
+                    let Some(owner) = row.user.and_then(|id| self.by_id::<User>(id)) else { continue };
+                    found.push(Issued {
+                        user: row.user,
+                        generation: owner.generation,
+                        ..new(row.id(), "phone", row.name.clone(), phone.maker.clone())
                     });
                 }
             }

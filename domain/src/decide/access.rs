@@ -5,7 +5,7 @@ use crate::enrolled::Enrolled;
 use crate::event::Event;
 use crate::id::Id;
 use crate::permission::Permission;
-use crate::rows::{AdminRole, Broker, Connector, ConnectorGroup, Directory, Token};
+use crate::rows::{AdminRole, Broker, Connector, ConnectorGroup, Directory, Portal, Token};
 use crate::state::{IndexKey, Table};
 
 use super::{Draft, check_name, check_secret, directory, invalid, maker, not_found, posture, secret};
@@ -135,7 +135,11 @@ pub(super) fn void(draft: &mut Draft, subject: Subject) -> Result<(), Rejected> 
         return Ok(());
     }
     let old = draft.state.enrolled(subject).ok_or_else(|| unknown(subject))?;
+    let portal = draft.state.by_id::<Portal>(old.id).filter(|portal| !portal.revoked);
     update(draft, Enrolled { revoked: true, generation: old.generation + 1, ..old })?;
+    if let Some(portal) = portal {
+        super::phone::discard_key(draft, portal.group);
+    }
     if let Subject::Agent(id) = subject {
         for table in [Table::Inventory, Table::Enforcement] {
             let is_kept = table == Table::Enforcement && super::retire::lasting_enforcement(draft.state, id).is_some();

@@ -266,6 +266,7 @@ fn make(draft: &mut Draft, key: &EnrolKey, name: &str, enrol: &Enrol) -> Result<
                 enrolled_ms,
                 vouched_epoch: 0,
                 disabled: false,
+                phone: None,
             }));
             login::by_code(draft, id, &user)?;
             Ok(Some(id))
@@ -309,6 +310,7 @@ pub(super) fn certificate_issued(draft: &mut Draft, issued: &CertificateIssued) 
     check_sha256(&issued.key_sha256)?;
     let found = match issued.of.ok_or_else(|| invalid("the subject is missing"))? {
         Subject::Device(id) if draft.state.by_id::<Device>(id).is_some_and(|device| device.disabled) => None,
+        Subject::Device(id) if draft.state.is_phone(id) => return Err(invalid("a phone cannot have a certificate")),
         Subject::Broker(node) => {
             let broker = draft.state.row::<Broker>(&node.to_be_bytes());
             let generation = broker.filter(|broker| !broker.removed).map(|broker| broker.generation);

@@ -46,7 +46,7 @@ pub struct Beyond {
     pub disabled: Vec<Id>,
     /// Users and devices that an administrator disabled.
     pub barred: Vec<Disabled>,
-    /// Groups and applications that an administrator disabled.
+    /// Groups and applications that an administrator disabled, and portal groups whose phone access was turned off.
     pub disabled_objects: Vec<Id>,
     /// Local users whose passkey or password was reset.
     pub reset: Vec<Id>,
@@ -100,6 +100,7 @@ pub(crate) fn begin_epoch(draft: &mut Draft, begin: &BeginEpoch) -> Result<(), R
     super::update::pause_after_restore(draft);
     cluster::put_broker(draft, &begin.broker)?;
     secret::inherit(draft, begin.broker.node, &begin.sealing_key, earlier);
+    super::phone::discard_lost_keys(draft);
 
     check_secret(draft.state, &begin.owner_sha256, None)?;
     let id = draft.next_id();
@@ -220,6 +221,7 @@ fn apply_beyond(draft: &mut Draft, beyond: &Beyond) {
     } else {
         super::end_date::disable_dated(draft, &beyond.end_dates);
     }
+    super::phone::restore(draft, beyond);
     super::disabling::repeat(draft, &beyond.disabled_objects);
     for certificate in &beyond.certificates {
         if draft.state.row::<Certificate>(certificate.serial.as_bytes()).is_none() {

@@ -14,7 +14,7 @@ use crate::rows::{EnrolKind, JoinRule, SegmentGroup};
 use crate::spec;
 use crate::state::{IndexKey, State, Table};
 
-use super::{Draft, check_name, ephemeral, invalid, maker, not_found, publish, site};
+use super::{Draft, check_name, ephemeral, invalid, maker, not_found, phone, publish, site};
 
 pub(super) fn put(draft: &mut Draft, written: &spec::JoinRule) -> Result<(), Rejected> {
     draft.need(Permission::Enrol)?;
@@ -43,6 +43,7 @@ pub(super) fn put(draft: &mut Draft, written: &spec::JoinRule) -> Result<(), Rej
             for identity in draft.state.joined_by(id) {
                 if old.target != target || !rule.admits(&identity.proof) {
                     ephemeral::end(draft, &identity);
+                    phone::discard_key(draft, old.target);
                 }
             }
             publish::follow(draft, &old, Some(&rule));
@@ -83,6 +84,8 @@ pub(super) fn delete(draft: &mut Draft, name: &str) -> Result<(), Rejected> {
     for identity in draft.state.joined_by(rule.id()) {
         ephemeral::end(draft, &identity);
     }
+    // Portals that have left by now knew the key too.
+    phone::discard_key(draft, rule.target);
     publish::follow(draft, &rule, None);
     Ok(())
 }

@@ -121,6 +121,9 @@ fn gives_role(state: &State, envelope: &Envelope) -> bool {
         Some(Event::EnrolKeyPut(key)) if before.is_empty() => {
             key.kind() == EnrolKind::Broker || key.target.is_some_and(|user| has_role(state, user))
         }
+        Some(Event::DevicePut(device)) if before.is_empty() && device.phone.is_some() => {
+            device.user.is_some_and(|user| has_role(state, user))
+        }
         Some(Event::AccountPut(account)) => {
             account.invitation.is_some()
                 && account.invitation != decoded::<Account>(before).invitation

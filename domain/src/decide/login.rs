@@ -20,8 +20,8 @@ use crate::spec::{self, Codes, Enrolling, UserAttribute};
 use crate::state::{IndexKey, Shared, State, Table};
 
 use super::{
-    Draft, check_device_name, check_secret, check_sha256, enrol, invalid, local_group, not_found, secret, sign_out,
-    user,
+    Draft, check_device_name, check_secret, check_sha256, enrol, invalid, local_group, not_found, phone, secret,
+    sign_out, user,
 };
 
 /// Name of a login's only secret field.
@@ -76,9 +76,13 @@ pub(super) fn log_in(draft: &mut Draft, login: &LogIn) -> Result<(), Rejected> {
                 return Err(denied("this device is disabled"));
             }
             enrol::not_held(draft, *id, device.vouched_epoch)?;
+            if device.phone.is_some() {
+                phone::check_renewal(draft, &device, &user)?;
+            }
             row.device = Some(*id);
         }
         LogInOn::NewDevice(new) => row.device = Some(enrol_device(draft, &user, settings, new)?),
+        LogInOn::NewPhone(new) => row.device = Some(phone::add_by_login(draft, &user, settings, row.login_ms, new)?),
         on @ (LogInOn::Api(secret_sha256) | LogInOn::Own(secret_sha256)) => {
             let has_role = draft.state.roles_in(&row, &user).any(|role| role != AdminRole::Unspecified);
             if !has_role && matches!(on, LogInOn::Api(_)) {
@@ -207,7 +211,7 @@ fn enrol_device(draft: &mut Draft, user: &User, settings: &spec::Directory, new:
     check_sha256(&new.key_sha256)?;
     // A repeated request.
     let known = |device: &Device| device.key_sha256 == new.key_sha256 && !device.revoked && !device.disabled;
-    if let Some(device) = draft.state.devices_of(user.id()).find(known) {
+    if let Some(device) = draft.state.devices_of(user.id()).filter(|device| device.phone.is_none()).find(known) {
         return Ok(device.id());
     }
     if !settings.enrols(new.by_code) {
@@ -343,7 +347,7 @@ pub(super) fn set_group_role(draft: &mut Draft, set: &SetGroupRole) -> Result<()
     Ok(())
 }
 
-fn denied(why: impl Into<String>) -> Rejected {
+pub(super) fn denied(why: impl Into<String>) -> Rejected {
     Rejected::new(RejectedCode::Forbidden, why)
 }
 

@@ -1,8 +1,11 @@
 //! Who created a credential, and revoking or adopting what an administrator created.
 
 use super::{Draft, access, join_rule, leaver, login, not_found, portal_token, revision};
+use crate::command::Subject;
 use crate::credential::{CredentialKind, Issued};
-use crate::rows::{Account, AdminRole, Directory, EnrolKey, EnrolKind, JoinRule, Maker, PortalToken, Row, Token, User};
+use crate::rows::{
+    Account, AdminRole, Device, Directory, EnrolKey, EnrolKind, JoinRule, Maker, Phone, PortalToken, Row, Token, User,
+};
 use crate::{Event, Id, Permission, Rejected, RejectedCode, State};
 
 /// The actor as the maker of a credential; none under rules that do not record it.
@@ -61,6 +64,11 @@ pub(super) fn adopt_made(draft: &mut Draft, maker: Id) -> Result<(), Rejected> {
             CredentialKind::JoinToken => Event::EnrolKeyPut(EnrolKey { maker, ..row(draft, &credential)? }),
             CredentialKind::PortalToken => Event::PortalTokenPut(PortalToken { maker, ..row(draft, &credential)? }),
             CredentialKind::JoinRule => Event::JoinRulePut(JoinRule { maker, ..row(draft, &credential)? }),
+            CredentialKind::Phone => {
+                let mut device: Device = row(draft, &credential)?;
+                device.phone = device.phone.map(|phone| Phone { maker, ..phone });
+                Event::DevicePut(device)
+            }
             // These act as a user. One that is void would work again once the token that created it is adopted.
             CredentialKind::Code | CredentialKind::Invitation | CredentialKind::Login => {
                 need_role_for(draft, &credential, "revoking")?;
@@ -97,6 +105,7 @@ pub(super) fn revoke(draft: &mut Draft, credential: &Issued) -> Result<(), Rejec
         CredentialKind::Login => login::end(draft, &row(draft, credential)?),
         CredentialKind::PortalToken => portal_token::end(draft, &row(draft, credential)?),
         CredentialKind::JoinRule => join_rule::delete(draft, &credential.name)?,
+        CredentialKind::Phone => access::void(draft, Subject::Device(credential.id))?,
     }
     Ok(())
 }
@@ -114,9 +123,11 @@ fn need_role_for(draft: &Draft, credential: &Issued, action: &str) -> Result<(),
             AdminRole::Owner
         }
         CredentialKind::Invitation if row::<Account>(draft, credential)?.is_owner => AdminRole::Owner,
-        CredentialKind::ScimToken | CredentialKind::Invitation | CredentialKind::JoinRule | CredentialKind::Login => {
-            AdminRole::Admin
-        }
+        CredentialKind::ScimToken
+        | CredentialKind::Invitation
+        | CredentialKind::JoinRule
+        | CredentialKind::Login
+        | CredentialKind::Phone => AdminRole::Admin,
         CredentialKind::JoinToken | CredentialKind::Code | CredentialKind::PortalToken => AdminRole::Enroller,
     };
     draft.need_role(role, || format!("{action} {}s", credential.label))

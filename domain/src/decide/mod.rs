@@ -58,6 +58,9 @@ mod namesake_tests;
 mod namesakes;
 mod organisation;
 mod passkey;
+mod phone;
+#[cfg(test)]
+mod phone_tests;
 mod portal;
 mod portal_token;
 mod posture;
@@ -383,6 +386,12 @@ impl<'a> Draft<'a> {
             Event::EphemeralPut(row) => self.put(row),
             Event::CaPut(row) => self.put(row),
             Event::UpdatePlanPut(row) => self.put(row),
+            Event::PhoneAccessPut(row) => {
+                self.put(row);
+                if row.public_key.is_empty() {
+                    self.delete_secrets(Table::PhoneAccess, row.group);
+                }
+            }
             Event::JournalCompacted(_) | Event::EpochBegan(_) | Event::TimeSet(_) => {}
             Event::Deleted(gone) => self.evolve_deleted(gone),
         }
@@ -414,6 +423,10 @@ impl<'a> Draft<'a> {
         self.delete_secrets(table, id);
         if table == Table::Agent && self.state.stored(Table::Enforcement, &id.key()).is_some() {
             self.delete(Table::Enforcement, id.key().to_vec());
+        }
+        if table == Table::PortalGroup && self.state.phone_access(id).is_some() {
+            self.delete_secrets(Table::PhoneAccess, id);
+            self.delete(Table::PhoneAccess, id.key().to_vec());
         }
         if table == Table::Channel {
             alert::forget_channel(self, id);
@@ -672,6 +685,9 @@ fn dispatch(draft: &mut Draft, body: &Body) -> Result<(), Rejected> {
         Body::ChangeCa(change) => ca::change(draft, change),
         Body::ChangeUpdates(change) => update::change(draft, change),
         Body::AdvanceUpdate(step) => update::advance(draft, step),
+        Body::SetPhoneAccess(set) => phone::set_access(draft, set),
+        Body::SetPhoneKey(set) => phone::set_key(draft, set),
+        Body::AddPhone(add) => phone::add(draft, add),
         Body::OrderCertificate(order) => web_certificate::order(draft, order),
         Body::ReportFacts(report) => posture::report(draft, report),
         Body::RequestAccess(ask) => approval::request(draft, ask),

@@ -33,7 +33,9 @@ impl State {
     pub fn can_readmit(&self, certificate: &CertificateIssued) -> bool {
         let Some(subject) = certificate.of else { return false };
         let is_valid = match self.enrolled(subject) {
-            Some(row) => !row.revoked && self.by_id::<Device>(row.id).is_none_or(|device| !device.disabled),
+            Some(row) => {
+                !row.revoked && self.by_id::<Device>(row.id).is_none_or(|it| !it.disabled && it.phone.is_none())
+            }
             None => subject.id().is_some_and(|id| {
                 lost_range(self, id).is_some_and(|range| certificate.not_after_ms >= range.not_after_ms_min)
             }),

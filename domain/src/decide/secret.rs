@@ -59,6 +59,7 @@ pub(super) fn add_key(draft: &mut Draft, add: &AddSecretKey) -> Result<(), Rejec
         return Err(invalid("the broker that creates a key must have a share of it"));
     }
     draft.emit(Event::SecretKeyPut(key));
+    super::phone::discard_lost_keys(draft);
     forget_unused(draft, add.scope);
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Ends the credentials that act as a user.
 //!
 //! **Invariant:** they end when the user's identity provider refuses them or is removed, but not when a login expires or
-//! the provider is unreachable.
+//! the provider is unreachable. Like any device, a phone loses its login and stays enrolled.
 
 use super::{Draft, maker, not_found};
 use crate::credential::{CredentialKind, Issued};
@@ -17,6 +17,7 @@ pub(super) fn everywhere(draft: &mut Draft, id: Id) -> Result<(), Rejected> {
 /// Stores the user with a new generation, and revokes their credentials.
 pub(super) fn next_generation(draft: &mut Draft, user: User) -> Result<(), Rejected> {
     let mut credentials = draft.state.credentials_of(user.id(), draft.now_ms());
+    credentials.retain(|it| it.kind != CredentialKind::Phone);
     // Events name the actor through its login, so that ends last.
     credentials.sort_by_key(|it| Some(it.id) == draft.actor.id);
     // Also voids the grants of the first release, which have no rows.
@@ -47,6 +48,6 @@ pub(super) fn provider_removed(draft: &mut Draft, directory: Id, kinds: &[Creden
 
 /// An owner's account must keep working without the provider.
 fn needs_provider(state: &State, credential: &Issued) -> bool {
-    credential.kind != CredentialKind::Invitation
+    !matches!(credential.kind, CredentialKind::Invitation | CredentialKind::Phone)
         && !state.by_id::<Login>(credential.id).is_some_and(|login| login.is_local())
 }

@@ -54,6 +54,7 @@ fn replace_keys(draft: &mut Draft, rotation: &EmergencyRotation) -> Result<(), R
         draft.put_quiet(&Broker { sealing_key, checkpoint_key: Vec::new(), ..broker });
     }
     ca::replace(draft, rotation.expect_revision, &rotation.successor, &rotation.document)?;
+    super::phone::discard_all_keys(draft);
     secret::replace_all(draft, &rotation.secret_keys)?;
     super::web_certificate::cancel_orders(draft);
     let cluster = draft.state.cluster().unwrap_or_default();

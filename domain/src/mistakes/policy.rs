@@ -89,9 +89,9 @@ fn can_apply(rule: &Rule, allows: bool) -> Result<(), String> {
     let count = |wanted: &str| when.client_type.iter().filter(|one| one.eq_ignore_ascii_case(wanted)).count();
     let is_only = |wanted: &str| count(wanted) > 0 && count(wanted) == when.client_type.len();
     if has_people && !has_workloads && is_only("workload") {
-        return never("users connect as `client` or `browser`: correct `client_type`");
+        return never("users connect as `client`, `browser` or `phone`: correct `client_type`");
     }
-    if has_workloads && !has_people && is_only("client") {
+    if has_workloads && !has_people && (is_only("client") || is_only("phone")) {
         return never("workloads connect as `workload`, or as `browser` with a token: correct `client_type`");
     }
     // In a deny, a condition about what is unknown is met.

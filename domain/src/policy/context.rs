@@ -102,8 +102,8 @@ pub struct Claimed {
     pub platform: Option<String>,
 }
 
-/// How principals can connect: with the client on a device, through a portal, or as a workload.
-pub const CLIENT_TYPES: [&str; 3] = ["client", "browser", "workload"];
+/// How principals can connect: with the client on a device, in a browser, as a workload, or with WireGuard on a phone.
+pub const CLIENT_TYPES: [&str; 4] = ["client", "browser", "workload", crate::phone::CLIENT_TYPE];
 /// Operating systems that clients report.
 pub const PLATFORMS: [&str; 7] = ["linux", "macos", "windows", "ios", "android", "freebsd", "openbsd"];
 /// The country of callers in questions about access, such as `who-can`: none that a policy names.

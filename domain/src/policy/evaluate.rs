@@ -72,6 +72,8 @@ pub enum Reason {
     WrongPort,
     /// The application is disabled. Explanations report this as `no_permit`.
     ApplicationDisabled,
+    /// Phone access does not include the user, phone or application. Explanations report this as `no_permit`.
+    NotForPhones,
     /// No allow rule applies.
     NoPermit,
     /// A deny rule applies.
@@ -113,6 +115,7 @@ impl Reason {
             Self::NoSegment => "no_segment",
             Self::WrongPort => "wrong_port",
             Self::ApplicationDisabled => "application_disabled",
+            Self::NotForPhones => "not_for_phones",
             Self::NoPermit => "no_permit",
             Self::Forbidden { .. } => "forbidden",
             Self::PolicyError { .. } => "policy_error",
@@ -134,6 +137,7 @@ impl std::fmt::Display for Reason {
             Self::NoSegment => f.write_str("no application matches this host"),
             Self::WrongPort => f.write_str("no application for this host includes this port"),
             Self::ApplicationDisabled => f.write_str("the application is disabled"),
+            Self::NotForPhones => f.write_str("phone access does not include this user, phone or application"),
             Self::NoPermit => f.write_str("no policy allows it"),
             Self::Forbidden { policy } => write!(f, "policy `{}` denies it", policy.name),
             Self::PolicyError { policy, message } => write!(f, "policy `{}` failed: {message}", policy.name),
@@ -274,6 +278,9 @@ fn prepare<'a>(
         let host_known = !segments.considered(&request.endpoint).is_empty();
         return Err(if host_known { Reason::WrongPort } else { Reason::NoSegment });
     }
+    if !subject.can_request(&verdict.matched) {
+        return Err(Reason::NotForPhones);
+    }
     super::delegated::check_address(request, &verdict.matched)?;
     Asked::new(subject, request, tags, verdict, policies.is_cautious())
 }
@@ -301,6 +308,9 @@ pub(super) struct Subject {
     /// Name of a user's directory, in lower case.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub directory: String,
+    /// On a phone: the only segments and segment groups that it can reach, if they are limited.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub phone_applications: Option<Vec<Id>>,
     /// The next end date of the user or one of their memberships.
     #[serde(skip)]
     pub until_ms: Option<u64>,
@@ -329,6 +339,7 @@ impl Subject {
             disabled_groups: Vec::new(),
             tags: BTreeMap::new(),
             directory: String::new(),
+            phone_applications: None,
             until_ms: None,
         };
         let held = |id, vouched_epoch| state.is_held(id, vouched_epoch).then_some(Reason::Restored);
@@ -389,7 +400,7 @@ impl Subject {
         match state.by_id::<rows::Device>(id).filter(|device| !device.revoked && !device.disabled) {
             None => Err(Reason::DeviceRevoked),
             Some(device) if state.is_held(id, device.vouched_epoch) => Err(Reason::Restored),
-            Some(_) => Ok(subject),
+            Some(device) => subject.on_device(state, &device),
         }
     }
 
@@ -542,6 +553,13 @@ impl<'a> Asked<'a> {
         }
         verdict.deciding = deciding.iter().map(|loaded| loaded.policy_ref()).collect();
         verdict.reason = reason;
+        // The permit may be for another application with the same host, which other connectors serve.
+        if verdict.matched.iter().any(|it| Some(it.segment) == verdict.segment && !self.subject.can_use(it)) {
+            verdict.allowed = false;
+            verdict.segment = None;
+            verdict.deciding.clear();
+            verdict.reason = Reason::NotForPhones;
+        }
         // Cedar can ask for the absence of a group in more ways than `cautious` recognises.
         if verdict.allowed && !self.subject.disabled_groups.is_empty() {
             let mut enabled = self.clone();

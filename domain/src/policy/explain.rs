@@ -227,8 +227,14 @@ pub(super) fn explained(
             false => format!("enable device `{name}`"),
         });
     }
-    if explanation.reason == Reason::ApplicationDisabled {
-        // Released programs cannot read the new code.
+    if verdict.reason == Reason::NotForPhones
+        && let Some(subject) = &found
+        && let Some(device) = request.context.device.and_then(|id| state.by_id::<rows::Device>(id))
+    {
+        subject.explain_phone(state, &device, &mut explanation);
+    }
+    if matches!(explanation.reason, Reason::ApplicationDisabled | Reason::NotForPhones) {
+        // Released programs cannot read the new codes.
         explanation.reason = Reason::NoPermit;
     }
     explanation.policies = traced.into_iter().map(|traced| traced.trace).collect();
@@ -506,6 +512,7 @@ fn change(explanation: &Explanation, subject: Option<&Subject>, traced: &[Traced
     let (host, port, transport) = (&explanation.host, explanation.port, &explanation.transport);
     match &explanation.reason {
         Reason::Allowed | Reason::Stale | Reason::PrincipalUnknown | Reason::Unanswerable { .. } => None,
+        Reason::NotForPhones => Some("check `selvedge phone status`".into()),
         Reason::NoSegment => Some(format!("add `{host}` to an application")),
         Reason::ApplicationDisabled => {
             let first = explanation.segments.iter().find(|segment| segment.fate == Fate::Matched)?;

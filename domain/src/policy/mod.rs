@@ -36,6 +36,7 @@ mod index;
 mod names;
 mod nesting;
 mod other_routes;
+mod phone;
 mod publishing;
 mod reach;
 mod repeat;

@@ -80,6 +80,7 @@ pub fn surely_reached(
         let verdict = Verdict::denial(segments, policies, &request);
         let candidates = user.candidates(policies, &verdict);
         verdict.matched.first().is_some_and(|segment| !segment.internet && !segment.disabled)
+            && verdict.matched.iter().all(|segment| user.can_use(segment))
             && user.until_ms.is_none()
             && candidates.iter().all(|loaded| loaded.row.expires_ms == 0)
             && candidates.iter().any(|loaded| !loaded.is_simulated())

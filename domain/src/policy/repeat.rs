@@ -91,10 +91,15 @@ impl Inputs {
         at_ms: u64,
     ) -> Explanation {
         let verdict = self.decide(segments, policies, endpoint, at_ms);
+        let is_not_for_phones = verdict.reason == Reason::NotForPhones;
         let request = self.request(endpoint, at_ms);
         let mut explanation = explained(state, segments, policies, &request, self.principal.clone(), verdict);
         // What the device lacked then is not recorded, and advice comes too late.
         explanation.posture.iter_mut().for_each(|profile| profile.lacks = vec!["the facts are not recorded".into()]);
+        if is_not_for_phones {
+            // Nor are the phone settings, which may have changed since.
+            explanation.message = Reason::NotForPhones.to_string();
+        }
         explanation.change = None;
         explanation
     }

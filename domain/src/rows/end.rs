@@ -1,10 +1,10 @@
 //! Enrolled devices, workloads and connectors, with their enrolment secrets and certificates.
 
-use super::{BrokerRole, Maker, Row, by_id};
+use super::{BrokerRole, Maker, Phone, Row, by_id};
 use crate::id::Id;
 use crate::state::{IndexKey, Shared, Table};
 
-/// A device that a person's client runs on.
+/// A device that a person's client runs on, or their phone.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Device {
     /// ID.
@@ -34,8 +34,17 @@ pub struct Device {
     /// Disabled by an administrator, who can enable it again.
     #[prost(bool, tag = "9")]
     pub disabled: bool,
+    /// Set for a phone, whose `key_sha256` is that of its WireGuard key. Since version 4.
+    #[prost(message, optional, tag = "10")]
+    pub phone: Option<Phone>,
 }
-by_id!(Device, Table::Device, |r| vec![IndexKey::Shared(Shared::Owner(r.user.unwrap_or_default()), r.id())]);
+by_id!(Device, Table::Device, |r| {
+    let mut keys = vec![IndexKey::Shared(Shared::Owner(r.user.unwrap_or_default()), r.id())];
+    if r.phone.is_some() {
+        keys.push(IndexKey::secret(&r.key_sha256));
+    }
+    keys
+});
 
 /// A workload: an application that is a principal of its own.
 #[derive(Clone, PartialEq, prost::Message)]

@@ -4,7 +4,7 @@ use super::{Reference, Row, by_id};
 use crate::id::Id;
 use crate::policy::name_now;
 use crate::spec::{self, HealthChecks};
-use crate::state::{IndexKey, State, Table};
+use crate::state::{IndexKey, Shared, State, Table};
 
 /// A domain that the organisation declares private.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -118,10 +118,18 @@ pub struct Segment {
 by_id!(Segment, Table::Segment, |r| {
     let mut keys = vec![IndexKey::name(&r.name)];
     keys.extend(super::transition::disabled_keys(r.id(), r.disabled, &r.former_names));
+    if !r.networks.is_empty() {
+        keys.push(IndexKey::Shared(Segment::with_networks(), r.id()));
+    }
     keys
 });
 
 impl Segment {
+    /// The index key of the segments that have networks.
+    pub(crate) fn with_networks() -> Shared {
+        Shared::awaited("Network", "")
+    }
+
     /// Returns true if it is no longer published, and is kept only because something names it.
     pub fn is_withdrawn(&self) -> bool {
         !self.published_by.is_empty() && self.hosts.is_empty()

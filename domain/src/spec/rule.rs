@@ -134,7 +134,7 @@ pub struct Conditions {
     #[serde(default, deserialize_with = "some", skip_serializing_if = "is_default")]
     #[prost(string, repeated, tag = "8")]
     pub platform: Vec<String>,
-    /// How the caller connects: `client`, `browser` or `workload`.
+    /// How the caller connects: `client`, `browser`, `phone` or `workload`.
     #[serde(default, deserialize_with = "some", skip_serializing_if = "is_default")]
     #[prost(string, repeated, tag = "9")]
     pub client_type: Vec<String>,

@@ -172,6 +172,8 @@ tables! {
     Ca = 59: rows::Ca,
     /// Update plans.
     UpdatePlan = 60: rows::UpdatePlan,
+    /// Phone settings of portal groups.
+    PhoneAccess = 61: rows::PhoneAccess,
 }
 
 /// A secondary index key of a row.

@@ -51,7 +51,9 @@ impl UpdateGroup {
         let is_enrolled = |key_sha256: &[u8]| state.ephemeral(key_sha256).is_none();
         let home = match subject {
             Subject::Broker(node) => return state.broker(node).map(|_| Self::BROKERS),
-            Subject::Device(id) => return state.by_id::<Device>(id).filter(|it| !it.revoked).map(|_| Self::CLIENTS),
+            Subject::Device(id) => {
+                return state.by_id::<Device>(id).filter(|it| !it.revoked && it.phone.is_none()).map(|_| Self::CLIENTS);
+            }
             // All instances of a workload share its ID.
             Subject::Workload(_) => return None,
             Subject::Connector(id) => {

@@ -204,3 +204,19 @@ fn adopting_a_leavers_token_does_not_revive_its_invitation() {
         ],
     );
 }
+
+#[test]
+fn a_phone_is_renewed_after_a_sign_out_but_not_after_a_revocation() {
+    let start = [Apply(Provider("demo", "one", true, 3_600)), PushUser("demo/bob"), NewToken(Admin), ActAs(0)];
+    let renew = SignIn("demo/bob", Phone, "sales");
+    for (refused, step) in [
+        (0, SignOut("demo/bob")),
+        (0, Adopt(0)),
+        (0, PhoneAccess("sales", Some("hr"))),
+        (1, PhoneAccess("sales", None)),
+        (1, RevokeMade(0)),
+        (1, RevokePortal),
+    ] {
+        holds(refused, &[&start[..], &crate::phones::SETUP, &[renew, ActAsFirstToken, step, renew]].concat());
+    }
+}

@@ -6,6 +6,7 @@ use selvedge_domain::affected::Affected;
 use selvedge_domain::command::{GroupFields, Subject};
 use selvedge_domain::credential::CredentialKind;
 use selvedge_domain::name::Host;
+use selvedge_domain::phone::PhoneStatus;
 use selvedge_domain::policy::{self, Context, Entitlements, PolicyIndex, Principal, Request, Verdict};
 use selvedge_domain::rows::{self, AdminRole, Transport};
 use selvedge_domain::segment::{Endpoint, SegmentIndex};
@@ -23,6 +24,7 @@ pub enum Property {
     DeniedByName,
     DeniedByClaim,
     LeadsStayInScope,
+    PhonesStayWithinLimits,
     RenamingAndDisablingGrantNothing,
     SessionsAreJudgedAgain,
     VoidCredentialsStayVoid,
@@ -310,6 +312,9 @@ pub fn works(state: &State, credential: &Credential) -> bool {
         CredentialKind::PortalToken => {
             state.by_id::<rows::PortalToken>(id).is_some_and(|it| it.valid_until_ms(state) > now_ms)
         }
+        CredentialKind::Phone => state.by_id::<rows::Device>(id).is_some_and(|it| {
+            matches!(state.phone_status(&it, now_ms), PhoneStatus::SignedIn | PhoneStatus::SignedOut)
+        }),
         CredentialKind::JoinRule => is_accepted(Actor::BROKER, joining(id, vec![0; 32])),
     }
 }

@@ -26,7 +26,7 @@ macro_rules! commands {
 
 commands! {
     about_access:
-        Tick SetTime SetLimit Forget Apply Publish
+        Tick SetTime SetLimit Forget Apply Publish SetPhoneAccess SetPhoneKey AddPhone
         CreateUser ReplaceUser DeleteUser CreateGroup ChangeGroup DeleteGroup SetGroupRole InviteUsers
         AddUser ChangeUser AcceptInvitation Disable SetEndDate Expire
         CreateToken RevokeToken PutDirectory CreateEnrolKey RevokeEnrolKey Enrol Revoke DeleteRevoked RevokeMade

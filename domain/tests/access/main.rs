@@ -10,6 +10,7 @@ mod commands;
 mod leads;
 mod lifecycle;
 mod model;
+mod phones;
 mod scopes;
 mod steps;
 mod world;

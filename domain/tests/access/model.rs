@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use selvedge_domain::command::SetPhoneAccess;
 use selvedge_domain::credential::CredentialKind;
 use selvedge_domain::rows::{Account, AdminRole, Directory, Group, Login, User};
 use selvedge_domain::spec::Kind;
@@ -24,6 +25,7 @@ pub struct Model {
     pub credentials: Vec<Credential>,
     /// Identities that have joined by the rule `ci`, with their latest possible ends.
     pub joined: BTreeMap<Id, u64>,
+    pub phone_access: SetPhoneAccess,
 }
 
 #[derive(Clone, Debug)]

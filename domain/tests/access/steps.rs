@@ -88,12 +88,19 @@ pub enum Step {
     SetTime(u32),
     /// A whole rotation, which is finished or else rolled back.
     RotateCa(bool),
+    /// Opens an application to the phones of a group, or turns phone access off.
+    PhoneAccess(Name, Option<Name>),
+    ExportPhone(Name),
+    RevokePortal,
     OtherCommands,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Place {
     Laptop,
+    NewPhone,
+    /// The newest phone, whoever it belongs to.
+    Phone,
     Portal,
     Console,
 }
@@ -140,12 +147,15 @@ pub fn sequence(seed: u64) -> Vec<Step> {
         Step::NewToken(AdminRole::Owner),
         Step::SignIn("demo/bob", Place::Portal, "temps"),
     ];
+    let start = steps.len();
     for _ in 0..STEPS {
         let kind = kinds[random.random_range(..kinds.len())];
         steps.push(one_of_each(&mut random)[kind]);
     }
     if random.random_bool(0.25) {
         steps.insert(STEPS / 2, Step::Finalise);
+    } else if random.random_bool(0.3) {
+        crate::phones::mix_in(&mut steps, start, &mut random);
     }
     steps
 }

@@ -95,6 +95,9 @@ impl World {
         if crate::leads::leaves_scope(step, &allowed, &self.checks.allowed()) {
             self.violations.entry(Property::LeadsStayInScope).or_insert_with(|| format!("after {step:?}"));
         }
+        if crate::phones::exceeds_limits(self.state(), &self.model, &self.checks.allowed()) {
+            self.violations.entry(Property::PhonesStayWithinLimits).or_insert_with(|| format!("after {step:?}"));
+        }
         if let Some(message) =
             crate::lifecycle::violation(step, [&before, self.state()], [&allowed, &self.checks.allowed()])
         {
@@ -377,6 +380,9 @@ impl World {
                 self.replica.now_ms = self.state().time_ms();
             }
             Step::RotateCa(finishes) => self.rotate_ca(finishes)?,
+            Step::PhoneAccess(name, application) => self.set_phone_access(name, application)?,
+            Step::ExportPhone(name) => self.export_phone(user(name)?)?,
+            Step::RevokePortal => self.revoke_portal()?,
             Step::OtherCommands => {
                 for body in commands::others() {
                     self.broker(body.clone()).or_else(|| self.admin(body));
@@ -443,6 +449,10 @@ impl World {
             Place::Laptop => {
                 LogInOn::NewDevice(NewDevice { name: "laptop".into(), key_sha256: secret, by_code: false })
             }
+            Place::NewPhone => LogInOn::NewPhone(self.new_phone()?),
+            Place::Phone => {
+                LogInOn::Device(self.model.credentials.iter().rfind(|it| it.kind == CredentialKind::Phone)?.id)
+            }
             Place::Console => LogInOn::Api(secret),
             Place::Portal => {
                 let group = state.rows::<rows::PortalGroup>().next()?.id();
@@ -464,6 +474,11 @@ impl World {
             local: account.map(|user| LocalUser { id: user.id(), generation: user.generation }),
             ..Default::default()
         }))?;
+        if place == Place::NewPhone {
+            self.added_phone(self.state().by_id::<rows::Login>(id)?.device?);
+        }
+        // A renewal keeps the ID of the login that it replaces. Entries are never removed, because steps count them.
+        self.model.credentials.iter_mut().filter(|it| it.id == id).for_each(|it| it.id = Id::default());
         let login = self.issued(CredentialKind::Login, id, self.state().by_id::<rows::Login>(id)?.user);
         login.place = Some(place);
         login.claim = claim;
@@ -489,6 +504,7 @@ impl World {
                 self.apply(&[], vec![(Kind::JoinRule, "ci".to_owned())], None)?;
                 self.model.joined.values_mut().for_each(|end_ms| *end_ms = 0);
             }
+            CredentialKind::Phone => _ = self.admin(Body::Revoke(Revoke { subject: Some(Subject::Device(id)) }))?,
             // These are replaced instead.
             CredentialKind::ScimToken | CredentialKind::Invitation => return None,
         }
@@ -497,7 +513,7 @@ impl World {
     }
 
     /// Tells the model about a credential that the last command created.
-    fn issued(&mut self, kind: CredentialKind, id: Id, user: Option<Id>) -> &mut Credential {
+    pub fn issued(&mut self, kind: CredentialKind, id: Id, user: Option<Id>) -> &mut Credential {
         let (makers, responsible) = self.makers();
         let directory = user.and_then(|user| self.state().by_id::<rows::User>(user)?.directory);
         self.model.credentials.push_mut(Credential {
@@ -531,7 +547,7 @@ impl World {
         fitting.take(number + 1).last().cloned()
     }
 
-    fn admin(&mut self, body: Body) -> Option<Id> {
+    pub fn admin(&mut self, body: Body) -> Option<Id> {
         let acting = self.acting.map(|index| &self.model.credentials[index]).filter(|it| works(self.state(), it));
         self.send(acting.and_then(|it| it.actor.clone()).unwrap_or_else(|| self.replica.owner()), body)
     }
@@ -550,7 +566,7 @@ impl World {
     }
 
     /// Returns the last ID that the command created, or `None` if it was refused.
-    fn send(&mut self, actor: Actor, body: Body) -> Option<Id> {
+    pub fn send(&mut self, actor: Actor, body: Body) -> Option<Id> {
         let name = commands::name(&body);
         self.sent.insert(name);
         self.sender = actor.clone();
