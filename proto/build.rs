@@ -18,6 +18,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     // A client's status includes it.
     config = config.type_attribute(".selvedge.control.v1.Branding", "#[derive(serde::Serialize, serde::Deserialize)]");
+    // It has a private key.
+    config = config.skip_debug([".selvedge.control.v1.PhoneSettings"]);
     config.compile_fds(descriptors)?;
     Ok(())
 }

@@ -194,7 +194,7 @@ pub struct Party {
     pub principal: String,
     /// The principal's name at the time.
     pub name: String,
-    /// SPIFFE ID of the presented certificate.
+    /// SPIFFE ID of the presented certificate. A phone has none, and is named like a client.
     pub presenter: String,
     /// Name of the device or workload with that certificate at the time.
     #[serde(default)]
@@ -222,6 +222,9 @@ pub struct Party {
     /// For an anonymous caller at a portal, the open path as the application lists it.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub open_path: String,
+    /// For a phone, the name of the portal at which its tunnel ends.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub portal: String,
     /// For a workload that has joined by a rule, the name of that rule.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub join_rule: String,

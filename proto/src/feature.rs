@@ -17,3 +17,5 @@ pub const WEB_APPLICATIONS_3: &str = "web-applications-3";
 pub const RESTS: &str = "rests";
 /// An end follows rotations of the certificate authority.
 pub const AUTHORITIES: &str = "authorities";
+/// A portal can serve phones. Others are not sent the WireGuard key.
+pub const PHONES: &str = "phones";

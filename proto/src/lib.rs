@@ -27,6 +27,7 @@ pub mod lineage;
 pub mod liveness;
 pub mod os;
 pub mod outbound;
+pub mod phone;
 pub mod places;
 pub mod posture;
 pub mod private_file;

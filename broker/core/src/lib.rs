@@ -7,6 +7,7 @@ pub mod decision;
 pub mod issuer;
 pub mod os;
 pub mod overload;
+pub mod phones;
 pub mod routing;
 pub mod secrets;
 #[doc(hidden)]

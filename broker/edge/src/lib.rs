@@ -41,6 +41,7 @@ use selvedge_broker_core::decision::Decider;
 use selvedge_broker_core::issuer::Issuer;
 use selvedge_broker_core::overload::{Level, Overload};
 use selvedge_broker_core::routing::{Load, Routing};
+use selvedge_broker_core::secrets::Secrets;
 use selvedge_domain::name::Host;
 use selvedge_domain::policy::Principal;
 use selvedge_domain::rows::Broker;
@@ -103,6 +104,8 @@ pub struct Parts {
     pub decider: Arc<Decider>,
     /// Measures and chooses paths.
     pub routing: Arc<Routing>,
+    /// Opens the WireGuard keys of portal groups.
+    pub secrets: Arc<Secrets>,
     /// Forwards bytes.
     pub relay: Relay,
     /// Initial limits.
@@ -124,6 +127,7 @@ pub struct Edge {
     issuer: Option<Arc<Issuer>>,
     decider: Arc<Decider>,
     routing: Arc<Routing>,
+    secrets: Arc<Secrets>,
     relay: Relay,
     overload: Arc<Overload>,
     gate: Arc<ground::LeaseGate>,
@@ -190,6 +194,7 @@ impl Edge {
             issuer,
             decider,
             routing,
+            secrets,
             relay,
             limits,
             countries,
@@ -206,6 +211,7 @@ impl Edge {
             issuer,
             decider,
             routing,
+            secrets,
             relay,
             overload: Arc::default(),
             runtime: tokio::runtime::Handle::current(),

@@ -334,6 +334,8 @@ impl Broker {
             tracing::error!(%error, "cannot read `country_db`: country lookups are disabled");
             edge::Countries::default()
         });
+        let secrets = Secrets::new(cluster.node(), sealing_key(&config));
+        let secrets = Arc::new(secrets.stored_in(config.node_dir(), config.issuer_seal()));
         let edge = Edge::new(edge::Parts {
             name: config.name.clone(),
             region: config.region.clone(),
@@ -344,6 +346,7 @@ impl Broker {
             issuer: issuer.clone(),
             decider: decider.clone(),
             routing: routing.clone(),
+            secrets: secrets.clone(),
             relay: Relay::new(RELAY_PIPES_MAX),
             limits: config.limits,
             countries,
@@ -365,8 +368,6 @@ impl Broker {
             true => Some(web_certificates(&config, issuer.clone(), &pinned, &time)?),
             false => None,
         };
-        let secrets = Secrets::new(cluster.node(), sealing_key(&config));
-        let secrets = Arc::new(secrets.stored_in(config.node_dir(), config.issuer_seal()));
         tasks.spawn(secrets::keep(secrets.clone(), cluster.clone(), stop.clone()));
 
         let lost_after = Duration::from_secs(config.lost_after_s.into());

@@ -101,6 +101,7 @@ fn open(number: u64, about: u64, inputs: &str) -> anyhow::Result<SessionOpen> {
         directory: "people".to_owned(),
         token: String::new(),
         open_path: String::new(),
+        portal: String::new(),
         join_rule: String::new(),
         claims: Default::default(),
     };

@@ -123,8 +123,8 @@ fn user_activity(field: &str, time_ms: u64, broker: &str, record: &Value) -> Val
         "ConnectionStatus" => "close".into(),
         "IPProtocol" if record["transport"] == "tcp" => 6.into(),
         "IPProtocol" if record["transport"] == "udp" => 17.into(),
-        // Encrypted end to end, except from browsers.
-        "DoubleEncryption" => u8::from(has_session && party["initiator"] != "web").into(),
+        // Encrypted end to end, except from browsers and phones.
+        "DoubleEncryption" => u8::from(has_session && party["initiator"] != "web" && party["portal"].is_null()).into(),
         "Username" => party["name"].clone(),
         "ServicePort" | "ServerPort" => target.map_or_else(|| record["port"].clone(), |(_, port)| port.into()),
         "ClientPublicIP" => ip(&party["source"]).into(),

@@ -29,6 +29,7 @@ pub fn samples(now_ms: u64) -> Vec<Record> {
         directory: text("test"),
         token: text("0-9"),
         open_path: text("/test"),
+        portal: text("test-portal"),
         join_rule: text("test"),
         claims: [(text("sub"), text("test"))].into(),
     };

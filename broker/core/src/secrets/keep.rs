@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use selvedge_cluster::Cluster;
 use selvedge_domain::command::{Body, PutSealingKey, Reseal, ResealSecrets, ShareSecretKey};
-use selvedge_domain::rows::{Broker, KeyShare, Secret, SecretKey, SecretScope};
+use selvedge_domain::rows::{Broker, KeyShare, PhoneAccess, Secret, SecretKey, SecretScope};
 use selvedge_domain::{Asker, State};
 use tokio_util::sync::CancellationToken;
 
 use super::{Error, Field, KEYS_MISSING, Secrets};
+use crate::phones;
 
 /// Interval between checks.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
@@ -110,7 +111,12 @@ impl Secrets {
         };
         let secrets = state.rows::<Secret>().filter(outdated).filter_map(|secret| self.reseal(state, secret));
         let secrets: Vec<Reseal> = secrets.take(RESEAL_MAX).collect();
-        (!secrets.is_empty()).then_some(Body::ResealSecrets(ResealSecrets { secrets }))
+        if !secrets.is_empty() {
+            return Some(Body::ResealSecrets(ResealSecrets { secrets }));
+        }
+        let access = state.rows::<PhoneAccess>().find(|access| access.enabled && access.public_key.is_empty())?;
+        let key = phones::new_key(self, state, access.group).map(Body::SetPhoneKey);
+        key.inspect_err(|error| tracing::debug!(%error, "cannot create a WireGuard key for phones")).ok()
     }
 
     /// The same secret under the newest key; `None` if it cannot be opened here.

@@ -15,6 +15,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use aws_lc_rs::hmac;
 use metrics::describe_gauge;
 use parking_lot::Mutex;
 use selvedge_domain::State;
@@ -110,6 +111,14 @@ impl Secrets {
         let brokers = state.rows::<Broker>().filter(|broker| scope.admits(broker));
         let shares = shares(scope as i32, number, &key, brokers);
         Ok(AddSecretKey { scope: scope as i32, number, shares })
+    }
+
+    /// Derives a key for one purpose from the newest cluster key that all brokers have.
+    pub(crate) fn mac_key(&self, state: &State, purpose: &str) -> Result<hmac::Key, Error> {
+        let scope = SecretScope::Brokers;
+        let newest = state.newest_key(scope as i32).ok_or(Error::NoKey { scope: scope.name(), number: 0 })?;
+        let root = hmac::Key::new(hmac::HMAC_SHA256, &self.cluster_key(&newest)?[..]);
+        Ok(hmac::Key::new(hmac::HMAC_SHA256, hmac::sign(&root, purpose.as_bytes()).as_ref()))
     }
 
     /// Shares of a key for the brokers that may have it but lack it.

@@ -312,7 +312,7 @@ pub(crate) struct Caller {
     pub(crate) platform: Option<String>,
     /// Set if the presenter is a gateway.
     pub(crate) behind: Option<Behind>,
-    /// Set if the presenter is a portal.
+    /// Set for a browser or program at a portal.
     pub(crate) visiting: Option<Visiting>,
     /// The interface from which the client says that it has forwarded the connection.
     #[serde(default)]
@@ -371,6 +371,7 @@ impl Caller {
             Err(Unfit::Expired) => return Err(SessionCode::Reauthenticate),
             Err(_) => return Err(SessionCode::Revoked),
         }
+        self.check_phone(state, now_ms)?;
         match self.token_until_ms(state).min(self.authority_until_ms(state)) {
             0 => Err(SessionCode::Revoked),
             until_ms if until_ms <= now_ms => Err(SessionCode::Reauthenticate),
@@ -444,6 +445,9 @@ impl Caller {
     }
 
     pub(crate) fn context(&self, state: &State, now_ms: u64, broker_region: &str, program: Option<String>) -> Context {
+        // A portal cannot know more about a phone's flow than its packets show.
+        let is_phone = self.phone().is_some();
+        let program = program.filter(|_| !is_phone);
         let mut context = Context {
             now_ms,
             broker_region: broker_region.to_owned(),
@@ -451,6 +455,7 @@ impl Caller {
             source: Some(self.source),
             country: self.country.clone(),
             client_type: match (self.device, &self.visiting) {
+                (Some(_), _) if is_phone => selvedge_domain::phone::CLIENT_TYPE,
                 (Some(_), _) => "client",
                 (None, Some(_)) => "browser",
                 (None, None) => "workload",
@@ -459,7 +464,7 @@ impl Caller {
             claimed: Some(Claimed { program, platform: self.platform.clone() })
                 .filter(|claimed| *claimed != Claimed::default()),
             claims: self.joined(state).map(Ephemeral::claims).unwrap_or_default(),
-            forwarded: self.forwarded.is_some(),
+            forwarded: self.forwarded.is_some() && !is_phone,
             ..Context::default()
         };
         if self.token().is_some() {
@@ -494,7 +499,7 @@ impl Caller {
         let name = name.or_else(|| Some(format!("unknown ({} at {})", address.as_ref()?, site.as_ref()?)));
         let joined = self.joined(state).and_then(|joined| Some((state.by_id::<JoinRule>(joined.rule)?, joined)));
         let claims = joined.iter().flat_map(|(rule, joined)| joined.notable_claims(rule));
-        Party {
+        let party = Party {
             claims: claims.map(|(name, value)| (name, selvedge_broker_audit::clipped(&value))).collect(),
             join_rule: joined.as_ref().map(|(rule, _)| rule.spec.name.clone()).unwrap_or_default(),
             initiator: if self.behind.is_some() { Initiator::Gateway } else { initiator },
@@ -503,7 +508,8 @@ impl Caller {
             address: address.unwrap_or_default(),
             principal: self.principal.to_string(),
             name: name.unwrap_or_default(),
-            presenter: self.peer.id.to_string(),
+            presenter: self.shown_presenter(),
+            portal: String::new(),
             presenter_name: joined.map_or_else(|| self.presenter_name(state), |(_, joined)| joined.name),
             source: self.source.to_string(),
             platform: self.platform.clone().unwrap_or_default(),
@@ -514,7 +520,10 @@ impl Caller {
                 Some(Visiting { credential: Credential::OpenPath(path), .. }) => selvedge_broker_audit::clipped(path),
                 _ => String::new(),
             },
-        }
+        };
+        let Some(phone) = self.phone() else { return party };
+        let presenter_name = state.by_id::<Device>(phone).map_or_else(|| phone.to_string(), |device| device.name);
+        Party { portal: party.presenter_name, presenter_name, ..party }
     }
 }
 

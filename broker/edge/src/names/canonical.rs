@@ -33,8 +33,9 @@ pub(super) fn visible_chain(edge: &Edge, caller: &Caller, alias: &Host, mut chai
     let Some(state) = valid_state(edge, caller) else { return Vec::new() };
     let indexes = edge.decider.indexes(&state);
     // These may look up a CNAME's target themselves. Connections to the alias would then get the target's policy and ports.
-    let may_follow =
-        caller.resolver_of(&indexes).is_some() || matches!(caller.platform.as_deref(), Some("macos" | "windows"));
+    let may_follow = caller.resolver_of(&indexes).is_some()
+        || caller.phone().is_some()
+        || matches!(caller.platform.as_deref(), Some("macos" | "windows"));
     let access = |host: &Host| {
         let endpoint = Endpoint { host: host.clone(), port: 443, transport: Transport::Tcp };
         let segments: Vec<Id> = indexes.segments.considered(&endpoint).iter().map(|one| one.segment).collect();

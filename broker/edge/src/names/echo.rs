@@ -62,7 +62,7 @@ impl Recorded {
 /// Answers a `Query` with `echo`.
 pub(crate) async fn answer(edge: Arc<Edge>, end: Arc<End>, ask: Query) {
     let begun = Instant::now();
-    let caller = edge.caller(&end, &ask.source);
+    let caller = edge.lookup_caller(&end, &ask.source, &ask.grant);
     let mut busy = end.pings.take(edge.account(caller.as_ref()), begun, PINGS_PER_SECOND_MAX).is_err();
     let mut outcome = QueryOutcome::NoSuchName;
     if busy {
@@ -72,7 +72,8 @@ pub(crate) async fn answer(edge: Arc<Edge>, end: Arc<End>, ask: Query) {
     } else if let Some((caller, host)) = caller.zip(Host::parse(&ask.name).ok()) {
         await_report(&edge, &end, Some(host.clone())).await;
         let forwarded = ask.echo.map(|echo| clipped(&echo.forwarded)).filter(|name| !name.is_empty());
-        let ping = Ping { edge: &edge, presenter: end.subject, caller: Caller { forwarded, ..caller }, host };
+        let presenter = caller.phone().unwrap_or(end.subject);
+        let ping = Ping { edge: &edge, presenter, caller: Caller { forwarded, ..caller }, host };
         match ping.send().await {
             Some(known) => outcome = known,
             None => tokio::time::sleep_until((begun + SILENCE_FLOOR).into()).await,

@@ -78,7 +78,7 @@ impl Queries {
 /// Answers a client's `Query`.
 pub(crate) async fn answer(edge: Arc<Edge>, end: Arc<End>, ask: Query) {
     let begun = Instant::now();
-    let caller = edge.caller(&end, &ask.source);
+    let caller = edge.lookup_caller(&end, &ask.source, &ask.grant);
     let busy = QueryAnswer { busy: true, ..QueryAnswer::default() };
     let answer = if resolve::is_within_limit(&edge, &end, caller.as_ref(), begun) {
         let no_such_name = QueryAnswer { outcome: QueryOutcome::NoSuchName.into(), ..QueryAnswer::default() };

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ipnet::{IpAdd as _, IpNet};
 use parking_lot::Mutex;
 use selvedge_domain::name::{Host, Pattern};
-use selvedge_domain::rows::{PortRange, Segment, Transport};
+use selvedge_domain::rows::{PhoneAccess, PortRange, Segment, Transport};
 use selvedge_domain::segment::{Endpoint, SegmentIndex, parse_network};
 use selvedge_domain::state::{Table, TableSnapshot};
 use selvedge_domain::{Id, State, policy};
@@ -52,6 +52,9 @@ struct Listing {
 /// Also returns when the passing of time could change it, in milliseconds of cluster time. Blocks.
 pub(crate) fn of(edge: &Edge, end: &End, state: &State) -> (Reachable, u64) {
     let mut good_until_ms = u64::MAX;
+    if let Some(access) = end.phone_access(state) {
+        return (for_phones(edge, &access, state), good_until_ms);
+    }
     let Some(caller) = &end.caller else { return (Reachable::default(), good_until_ms) };
     let (indexes, is_gateway) = (edge.decider.indexes(state), caller.behind.is_some());
     let resources = policy::might_be_reached(state, &indexes.policies, caller.principal).filter(|_| !is_gateway);
@@ -79,6 +82,17 @@ pub(crate) fn of(edge: &Edge, end: &End, state: &State) -> (Reachable, u64) {
     };
     let [names, wildcards, networks] = &*edge.candidates.of(state, &indexes.segments);
     (Reachable { names: usable(names), wildcards: usable(wildcards), networks: usable(networks) }, good_until_ms)
+}
+
+/// Everything that phone access covers. Policy is evaluated later, for each phone's queries.
+fn for_phones(edge: &Edge, access: &PhoneAccess, state: &State) -> Reachable {
+    let segments = state.rows::<Segment>().map(|segment| segment.id());
+    let covered: BTreeSet<Id> = segments.filter(|id| access.covers(state, *id)).collect();
+    let listed = |listing: &Listing| {
+        listing.within(Some(&covered)).take(NAMES_TOLD_MAX).map(|at| listing.entries[at].0.clone()).collect()
+    };
+    let [names, wildcards, networks] = &*edge.candidates.of(state, &edge.decider.indexes(state).segments);
+    Reachable { names: listed(names), wildcards: listed(wildcards), networks: listed(networks) }
 }
 
 impl Candidates {

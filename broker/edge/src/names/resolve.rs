@@ -40,7 +40,7 @@ pub const PORTS_ASKED_MAX: usize = 64;
 /// Answers a `Resolve`.
 pub(crate) async fn resolve(edge: Arc<Edge>, end: Arc<End>, ask: Resolve) {
     let begun = Instant::now();
-    let caller = edge.caller(&end, &ask.source);
+    let caller = edge.lookup_caller(&end, &ask.source, &ask.grant);
     let numbered = |number| edge.ground.state().find::<Address>(IndexKey::Number(number)).map(|row| row.name);
     let host = ask.number.checked_sub(1).map_or(Some(ask.host), numbered).unwrap_or_default();
     let is_within = is_within_limit(&edge, &end, caller.as_ref(), begun);
@@ -143,9 +143,10 @@ fn address(edge: &Arc<Edge>, caller: &Caller, host: &str, wants_number: bool) ->
     let endpoint = Endpoint { host: host.clone(), port: 443, transport: Transport::Tcp };
     let is_private = indexes.segments.in_zone(&host) && !indexes.segments.passes(&host);
     let nearest = indexes.segments.considered(&endpoint).first().and_then(|one| state.by_id::<Segment>(one.segment));
+    let has_no_client = caller.behind.is_some() || caller.phone().is_some();
     match nearest.filter(|_| is_private) {
         None if is_private => edge.record_unknown(&state, caller, name),
-        Some(segment) if caller.behind.is_some() && wants_number && reach.segments().next().is_none() => {
+        Some(segment) if has_no_client && wants_number && reach.segments().next().is_none() => {
             tokio::spawn(record_denied(edge.clone(), caller.clone(), name.clone(), segment));
         }
         _ => {}
@@ -158,7 +159,7 @@ fn address(edge: &Arc<Edge>, caller: &Caller, host: &str, wants_number: bool) ->
     Some((synthetic(&cluster, name).octets().to_vec(), tcp.map_or(0, |(range, _)| range.first), groups))
 }
 
-/// Records a lookup like a connection to the segment's first port: a workload behind a gateway gets no further than this.
+/// Records a lookup like a connection to the segment's first port: a phone, or a workload behind a gateway, gets no further.
 async fn record_denied(edge: Arc<Edge>, caller: Caller, host: String, segment: Segment) -> Option<()> {
     let range = segment.ports.first()?;
     let open = Open { host, port: range.first, transport: range.transport() as u32, ..Open::default() };

@@ -11,8 +11,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 use selvedge_broker_core::routing::COPIED_FOR;
-use selvedge_domain::Id;
+use selvedge_domain::rows::{PhoneAccess, Portal};
+use selvedge_domain::{Id, State};
 use selvedge_proto::control::{GoAway, LoginGrant, Open, OpenRefused, from_broker::Message};
+use selvedge_proto::feature::PHONES;
 use selvedge_proto::hello::Ticket;
 use selvedge_proto::identity::{Kind, Peer, SpiffeId};
 use selvedge_proto::liveness::SILENCE_MAX;
@@ -197,6 +199,17 @@ impl End {
         // A stream that lasts shows that the other machine is gone.
         let copied = self.is_copied() && self.since.elapsed() < COPIED_FOR;
         (self.key, rules.enforced, rules.is_too_large, self.trouble.lock().clone(), copied)
+    }
+
+    /// Returns true if it is a server that has announced a feature.
+    pub(crate) fn has_feature(&self, feature: &str) -> bool {
+        self.machine.get().is_some_and(|machine| machine.features.iter().any(|it| it == feature))
+    }
+
+    /// The phone access of its group, if it is a portal that serves phones.
+    pub(crate) fn phone_access(&self, state: &State) -> Option<PhoneAccess> {
+        let portal = state.by_id::<Portal>(self.subject)?;
+        state.phone_access(portal.group).filter(|access| access.enabled && self.has_feature(PHONES))
     }
 
     pub(crate) fn speaks_for_many(&self) -> bool {

@@ -246,7 +246,7 @@ impl From<&Session> for SessionInfo {
         Self {
             session: session.name(),
             principal: session.caller.principal.to_string(),
-            presenter: session.caller.peer.id.to_string(),
+            presenter: session.caller.shown_presenter(),
             host: session.endpoint.host.to_string(),
             port: session.endpoint.port,
             transport: transport_name(session.endpoint.transport).to_owned(),
@@ -269,6 +269,7 @@ type Key = (u128, u64);
 struct Inner {
     by_id: BTreeMap<Key, Arc<Session>>,
     by_principal: BTreeMap<Principal, BTreeSet<Key>>,
+    /// A phone's sessions are listed under both the phone and its portal.
     by_presenter: BTreeMap<String, BTreeSet<Key>>,
     by_connector: BTreeMap<Id, BTreeSet<Key>>,
 }
@@ -335,6 +336,9 @@ impl Sessions {
         inner.by_id.insert(session.key(), session.clone());
         inner.by_principal.entry(session.caller.principal).or_default().insert(session.key());
         inner.by_presenter.entry(session.caller.peer.id.to_string()).or_default().insert(session.key());
+        if let Some(phone) = session.caller.phone_spiffe_id() {
+            inner.by_presenter.entry(phone).or_default().insert(session.key());
+        }
         if let Some(connector) = connector {
             session.route.lock().connector = Some(connector);
             inner.by_connector.entry(connector).or_default().insert(session.key());
@@ -423,6 +427,9 @@ impl Sessions {
         inner.by_id.remove(&session.key());
         forget(&mut inner.by_principal, &session.caller.principal, session.key());
         forget(&mut inner.by_presenter, &session.caller.peer.id.to_string(), session.key());
+        if let Some(phone) = session.caller.phone_spiffe_id() {
+            forget(&mut inner.by_presenter, &phone, session.key());
+        }
         let route = session.route.lock().clone();
         if let Some(connector) = route.connector {
             forget(&mut inner.by_connector, &connector, session.key());

@@ -1,7 +1,8 @@
-//! What only one kind of end needs: agents, portals, gateways at their sites, and devices with their posture.
+//! What only one kind of end needs: agents, portals and their phones, gateways at their sites, and devices with their posture.
 
 pub(crate) mod agents;
 pub(crate) mod branding;
+pub(crate) mod phones;
 pub(crate) mod portal_settings;
 pub(crate) mod portal_tokens;
 pub(crate) mod portals;

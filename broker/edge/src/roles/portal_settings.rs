@@ -2,20 +2,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use selvedge_broker_core::secrets;
 use selvedge_domain::command::{PublishSigningKey, ShareChallenge};
 use selvedge_domain::rows::{self, Portal, PortalGroup};
 use selvedge_domain::segment::Endpoint;
 use selvedge_domain::{Body, Id, State, policy, spec};
 use selvedge_proto::control::from_broker::Message as Out;
-use selvedge_proto::control::{Challenge, IdentityHeaders, OpenPath, PortalSettings, WebApplication};
+use selvedge_proto::control::{Challenge, IdentityHeaders, OpenPath, PhoneSettings, PortalSettings, WebApplication};
 use selvedge_proto::feature::WEB_APPLICATIONS_3;
 
-use super::branding;
+use super::{branding, phones};
 use crate::names::resolve;
 use crate::registry::ends::End;
 use crate::{Edge, told};
+
+/// How long a portal's first settings wait for this broker to receive the cluster key.
+const CLUSTER_KEY_WAIT: Duration = Duration::from_secs(10);
 
 /// Commits a portal's signing key. The portal sends it again if that fails.
 pub(crate) async fn publish(edge: Arc<Edge>, portal: Id, key: Vec<u8>) {
@@ -45,6 +49,7 @@ pub(crate) struct Sent {
     signing_keys: Vec<Vec<u8>>,
     challenges: Vec<Challenge>,
     shares_challenges: bool,
+    phones: Result<Option<PhoneSettings>, secrets::Error>,
 }
 
 /// Sends a portal its settings, if they have changed.
@@ -60,12 +65,21 @@ pub(crate) fn tell(edge: &Edge, end: &End, sent: &mut Option<Sent>) {
         signing_keys: portals.iter().map(|portal| portal.signing_key.clone()).filter(|key| !key.is_empty()).collect(),
         challenges: challenges.map(|it| Challenge { hostname: it.hostname, digest: it.digest, life_ms: 0 }).collect(),
         shares_challenges: Body::ShareChallenge(ShareChallenge::default()).needs_at_most(state.version()).is_ok(),
+        phones: phones::settings(edge, end, &state),
     };
     if sent.as_ref() == Some(&now) {
         return;
     }
-    let is_current =
-        end.machine.get().is_some_and(|machine| machine.features.iter().any(|it| it == WEB_APPLICATIONS_3));
+    let phones = match &now.phones {
+        Ok(phones) => phones.clone(),
+        // A broker that has just joined must not make the portal drop its phones.
+        Err(_) if end.since.elapsed() < CLUSTER_KEY_WAIT => return,
+        Err(error) => {
+            tracing::warn!(portal = %end.subject, %error, "cannot give a portal its WireGuard key for phones");
+            None
+        }
+    };
+    let is_current = end.has_feature(WEB_APPLICATIONS_3);
     let believed = believed_headers(&state);
     let applications = state.web_applications_of(group.id()).into_iter();
     let applications = applications.filter_map(|application| presented(&state, application, &believed));
@@ -82,6 +96,7 @@ pub(crate) fn tell(edge: &Edge, end: &End, sent: &mut Option<Sent>) {
         port: group.spec.port,
         branding: Some(branding::told(&state)),
         logo: branding::logo_url(&state),
+        phones,
     }));
     *sent = Some(now);
 }

@@ -2,6 +2,7 @@
 //!
 //! **Invariant:** a portal has no permissions of its own. It speaks for a user or workload only with a grant from that
 //! user's browser or with a token, for anybody else only at an open path, and only at that application of its group.
+//! Phones are the exception: see [`phones`].
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -18,10 +19,11 @@ use selvedge_proto::browser_grant::Unverified;
 use selvedge_proto::control::from_broker::Message as Out;
 use selvedge_proto::control::{Open, ProgramCredential, Visit, VisitAnswer, VisitPurpose, Visitor, Why};
 use selvedge_proto::frame::SessionCode;
+use selvedge_proto::phone;
 use selvedge_proto::program::{Token, secret_sha256};
 use serde_json::Value;
 
-use super::portal_tokens;
+use super::{phones, portal_tokens};
 use crate::Edge;
 use crate::caller::standing::{Caller, Credential, Login, Visiting};
 use crate::names::resolve;
@@ -40,6 +42,9 @@ const INVALID: SessionCode = SessionCode::Reauthenticate;
 impl Edge {
     /// Whose permissions apply to a portal's request. The login or token may have expired.
     pub(crate) fn visitor(&self, end: &End, source: &str, grant: &[u8]) -> Result<Caller, SessionCode> {
+        if phone::key_of(grant).is_some() {
+            return self.phone_caller(end, source, grant).ok_or(INVALID);
+        }
         let state = self.ground.state();
         let source = source.parse::<IpAddr>().map_err(|_| INVALID)?.to_canonical();
         let group = state.by_id::<Portal>(end.subject).ok_or(INVALID)?.group;
@@ -143,6 +148,9 @@ pub(crate) async fn answer(edge: Arc<Edge>, end: Arc<End>, visit: Visit) {
 }
 
 async fn visited(edge: &Edge, end: &End, visit: &Visit) -> Result<VisitAnswer, SessionCode> {
+    if matches!(visit.purpose(), VisitPurpose::Phone | VisitPurpose::ProvePhone) {
+        return Ok(VisitAnswer { phone: Some(phones::describe(edge, end, visit)?), ..VisitAnswer::default() });
+    }
     let (caller, state) = (edge.visitor(end, &visit.source, &visit.grant)?, edge.ground.state());
     let visiting = caller.visiting.as_ref().ok_or(INVALID)?;
     let standing = caller.check(&state, edge.ground.now_ms());
@@ -166,6 +174,7 @@ async fn visited(edge: &Edge, end: &End, visit: &Visit) -> Result<VisitAnswer, S
     };
     match visit.purpose() {
         VisitPurpose::Identify => {}
+        VisitPurpose::Phone | VisitPurpose::ProvePhone => return Err(INVALID),
         _ if !resolve::is_within_limit(edge, end, Some(&caller), Instant::now()) => return Err(SessionCode::Busy),
         VisitPurpose::Request => {
             answer.outcome = request(edge, &caller, visiting, &visit.reason).await.unwrap_or_default()

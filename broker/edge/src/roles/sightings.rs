@@ -24,6 +24,10 @@ const NOTE_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) struct Pending(Mutex<BTreeMap<Id, Sighting>>);
 
 impl Pending {
+    pub(crate) fn note(&self, sighting: Sighting) {
+        self.0.lock().insert(sighting.device, sighting);
+    }
+
     fn next_batch(&self, state: &State) -> Vec<Sighting> {
         let is_due = |sighting: &Sighting| {
             state.has_version_4()
@@ -53,7 +57,7 @@ impl Presence {
         if now >= self.due {
             self.due = now + NOTE_INTERVAL;
             self.sighting.at_ms = edge.ground.now_ms();
-            edge.sightings.0.lock().insert(self.sighting.device, self.sighting.clone());
+            edge.sightings.note(self.sighting.clone());
         }
     }
 }

@@ -58,10 +58,10 @@ impl Edge {
         callers.find(|caller| resolve::reach(self, state, caller, host).segments().next().is_some())
     }
 
-    /// Whom a request is counted against: a workload, a portal's user, a site's resolvers together, or the end itself.
+    /// Whom a request is counted against: a workload, a phone, a portal's user, a site's resolvers together, or the end itself.
     pub(crate) fn account(&self, caller: Option<&Caller>) -> Id {
         let Some(caller) = caller.filter(|caller| caller.behind.is_some() || caller.visiting.is_some()) else {
-            return Id::default();
+            return caller.and_then(Caller::phone).unwrap_or_default();
         };
         caller.resolver_of(&self.decider.indexes(&self.ground.state())).unwrap_or(caller.principal.id())
     }

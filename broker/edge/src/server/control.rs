@@ -14,7 +14,8 @@ use selvedge_proto::control::{
     self as wire, FromBroker, FromEnd, Hello, LeaseLeft, Ping, Pong, Renewed, UpdateStatus, Upgrade, control_server,
 };
 use selvedge_proto::feature::{
-    AUTHORITIES, DIALLED_ADDRESS, KEEPS_DIRECT, RESTS, RESUME, RULES_IN_PARTS, STAYS_ATTACHED, WEB_APPLICATIONS_3,
+    AUTHORITIES, DIALLED_ADDRESS, KEEPS_DIRECT, PHONES, RESTS, RESUME, RULES_IN_PARTS, STAYS_ATTACHED,
+    WEB_APPLICATIONS_3,
 };
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::Kind;
@@ -180,7 +181,7 @@ async fn greet(
             certificate_ends_ms: crate::caller::standing::ephemeral(&state, &end.peer)
                 .map_or(end.peer.not_after_ms, |_| 0),
             way: printable(&hello.way, TEXT_CHARS_MAX),
-            features: [DIALLED_ADDRESS, KEEPS_DIRECT, RULES_IN_PARTS, STAYS_ATTACHED, WEB_APPLICATIONS_3]
+            features: [DIALLED_ADDRESS, KEEPS_DIRECT, PHONES, RULES_IN_PARTS, STAYS_ATTACHED, WEB_APPLICATIONS_3]
                 .map(str::to_owned)
                 .into_iter()
                 .filter(|known| hello.features.contains(known))
@@ -424,13 +425,13 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
         In::CutDone(done) if is_connector || is_gateway => edge.dials.cut_done(end.subject, &done.session),
         In::TicketsWanted(_) if is_connector => end.send_tickets(edge.tickets.mint_parking(end.key)),
         In::TicketsWanted(_) if is_caller || is_portal => edge.refill_tickets(end),
-        In::Resolve(ask) if is_caller => {
+        In::Resolve(ask) if is_caller || is_portal => {
             tokio::spawn(resolve::resolve(edge.clone(), end.clone(), ask));
         }
-        In::Query(ask) if is_caller && ask.echo.is_some() => {
+        In::Query(ask) if (is_caller || is_portal) && ask.echo.is_some() => {
             tokio::spawn(echo::answer(edge.clone(), end.clone(), ask));
         }
-        In::Query(ask) if is_caller => {
+        In::Query(ask) if is_caller || is_portal => {
             tokio::spawn(query::answer(edge.clone(), end.clone(), ask));
         }
         In::QueryAnswer(answer) if is_connector && answer.request >= query::FIRST_PING => {

@@ -1,4 +1,4 @@
-//! Tells clients and gateways their zones and names, and connectors the targets to check.
+//! Tells clients, gateways and portals with phones their zones and names, and connectors the targets to check.
 //!
 //! A change can concern thousands of ends. They take turns, and none is computed on a thread that carries sessions.
 
@@ -53,7 +53,7 @@ type Inputs = (u64, [u8; 32], Option<Standing>);
 impl Destinations {
     /// Determines them again if the policy set or the end's own row has changed.
     pub(super) fn refresh(&mut self, edge: &Arc<Edge>, end: &Arc<End>) {
-        if matches!(end.kind(), Kind::Agent | Kind::Web) {
+        if end.kind() == Kind::Agent || (end.kind() == Kind::Web && end.phone_access(&edge.ground.state()).is_none()) {
             return;
         }
         self.is_stale = self.next.is_some();
@@ -120,6 +120,7 @@ fn own_row(state: &State, end: &End) -> Vec<u8> {
         Some(Principal::User(id)) => encoded(state.by_id::<rows::User>(id)),
         Some(Principal::Workload(id)) => encoded(state.by_id::<rows::Workload>(id)),
         _ if end.kind() == Kind::Connector => encoded(state.by_id::<rows::Connector>(end.subject)),
+        _ if end.kind() == Kind::Web => encoded(end.phone_access(state)),
         _ => Vec::new(),
     }
 }

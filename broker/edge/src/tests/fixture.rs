@@ -9,8 +9,9 @@ use async_trait::async_trait;
 use hyper_util::rt::TokioIo;
 use selvedge_broker_audit::{Log, Record};
 use selvedge_broker_core::decision::Decider;
-use selvedge_broker_core::issuer::Issuer;
+use selvedge_broker_core::issuer::{Issuer, Seal};
 use selvedge_broker_core::routing::{Load, Routing};
+use selvedge_broker_core::secrets::{SealingKey, Secrets};
 use selvedge_broker_core::testing;
 use selvedge_cluster::{Confirmation, PeerChannel};
 use selvedge_domain::command::{
@@ -273,6 +274,7 @@ pub(super) async fn start_broker() -> TestBroker {
     let stream = selvedge_storage::audit::StreamId { broker: NODE, boot: 1 };
     let journal =
         selvedge_storage::audit::Journal::open(&dir.path().join("audit"), stream, Default::default()).unwrap();
+    let sealing_key = SealingKey::load_or_make(dir.path(), &Seal::File(dir.path().join("seal.key"))).unwrap();
     let edge = Edge::new(Parts {
         name: "b1".into(),
         region: "here".into(),
@@ -283,6 +285,7 @@ pub(super) async fn start_broker() -> TestBroker {
         issuer: Some(issuer.clone()),
         decider: Decider::new(),
         routing: Routing::new(NODE),
+        secrets: Arc::new(Secrets::new(NODE, Some(sealing_key))),
         relay: Relay::new(4),
         limits: Limits::default(),
         countries: Default::default(),

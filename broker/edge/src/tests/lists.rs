@@ -22,6 +22,7 @@ async fn a_broker_without_an_issuer_adopts_the_newest_list_signed_by_an_issuer()
         issuer: None,
         decider: broker.edge.decider.clone(),
         routing: Routing::new(NODE + 1),
+        secrets: broker.edge.secrets.clone(),
         relay: broker.edge.relay.clone(),
         limits: Limits::default(),
         countries: Default::default(),

@@ -111,6 +111,7 @@ mod tests {
             directory: String::new(),
             token: String::new(),
             open_path: String::new(),
+            portal: String::new(),
             join_rule: String::new(),
             claims: Default::default(),
         };

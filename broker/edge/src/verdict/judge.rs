@@ -102,7 +102,7 @@ impl Edge {
     /// The circumstances of a question. A client names the program only when it connects.
     pub(crate) fn question(&self, state: &State, caller: &Caller) -> Context {
         let mut context = caller.context(state, self.ground.now_ms(), &self.region, None);
-        if caller.behind.is_none() && caller.visiting.is_none() {
+        if caller.behind.is_none() && caller.visiting.is_none() && caller.phone().is_none() {
             context.unknown.remove(&Fact::Program);
         }
         context
@@ -141,6 +141,10 @@ impl Edge {
             if verdict.allowed {
                 return Err(Refusal::Unapproved(Box::new(Unapproved { verdict, segment: *segment })));
             }
+        }
+        // A phone cannot report posture, so its user has no remedy and must not learn that the application exists.
+        if caller.phone().is_some() {
+            return Err(Refusal::Policy(Box::new(verdict)));
         }
         // What the device lacks comes before the approval.
         let context = approved.map_or(context.clone(), |(approved, _)| approved);

@@ -1,0 +1,138 @@
+//! Phones, whose WireGuard tunnels end at a portal.
+//!
+//! **Invariant:** a portal speaks only for the phones of its own group, and has a phone's permissions only while that phone
+//! is signed in. Naming a phone gives it nothing that a browser's grant does.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use selvedge_broker_core::{phones, secrets};
+use selvedge_domain::State;
+use selvedge_domain::phone::PhoneStatus;
+use selvedge_domain::policy::Principal;
+use selvedge_domain::rows::{Device, Directory, Portal, Sighting, User};
+use selvedge_proto::control::{PhoneInfo, PhoneSettings, Visit, VisitPurpose};
+use selvedge_proto::frame::SessionCode;
+use selvedge_proto::identity::Kind;
+use selvedge_proto::phone::key_of;
+
+use crate::Edge;
+use crate::caller::standing::{self, Caller, Login};
+use crate::registry::ends::End;
+
+/// A nonce is a SHA-256 hash in hexadecimal.
+const NONCE_CHARS: usize = 64;
+
+impl Edge {
+    /// Whose permissions apply to a DNS query or ping. Portals send those only for phones.
+    pub(crate) fn lookup_caller(&self, end: &End, source: &str, grant: &[u8]) -> Option<Caller> {
+        if end.kind() == Kind::Web { self.phone_caller(end, source, grant) } else { self.caller(end, source) }
+    }
+
+    /// The phone that a portal names. It may be signed out or revoked, so that its attempts are recorded.
+    pub(crate) fn phone_caller(&self, end: &End, source: &str, grant: &[u8]) -> Option<Caller> {
+        let state = self.ground.state();
+        let device = find(&state, end, grant)?;
+        let source = source.parse::<IpAddr>().ok()?.to_canonical();
+        Some(Caller {
+            peer: end.peer.clone(),
+            principal: Principal::User(device.user?),
+            device: Some(device.id()),
+            login: state.phone_login(&device).as_ref().map(Login::in_state),
+            source,
+            country: self.countries.load().of(source),
+            platform: None,
+            behind: None,
+            visiting: None,
+            forwarded: None,
+        })
+    }
+}
+
+/// Describes a phone that may have a tunnel. That includes a signed-out one, which signs in through it.
+pub(super) fn describe(edge: &Edge, end: &End, visit: &Visit) -> Result<PhoneInfo, SessionCode> {
+    let state = edge.ground.state();
+    let now_ms = edge.ground.now_ms();
+    standing::check_stream(&state, &end.peer, now_ms).map_err(|_| SessionCode::Refused)?;
+    let device = find(&state, end, &visit.grant).ok_or(SessionCode::Refused)?;
+    let user = device.user.and_then(|id| state.by_id::<User>(id)).ok_or(SessionCode::Refused)?;
+    let login = match state.phone_status(&device, now_ms) {
+        PhoneStatus::SignedIn => state.phone_login(&device),
+        PhoneStatus::SignedOut => None,
+        PhoneStatus::NeedsConfiguration | PhoneStatus::Refused => return Err(SessionCode::Refused),
+    };
+    edge.sightings.note(Sighting { device: device.id(), at_ms: now_ms, ..Sighting::default() });
+    let nonce = &visit.reason;
+    let is_nonce = nonce.len() == NONCE_CHARS && nonce.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let proof = if visit.purpose() == VisitPurpose::ProvePhone && is_nonce {
+        // Another broker may have the cluster key.
+        phones::prove(&edge.secrets, &state, device.id(), nonce, now_ms).map_err(|_| SessionCode::Busy)?
+    } else {
+        String::new()
+    };
+    let indexes = edge.decider.indexes(&state);
+    Ok(PhoneInfo {
+        device: device.id().to_string(),
+        missing_networks: if login.is_some() {
+            state.phone_missing_networks(&indexes.policies, &device)
+        } else {
+            Vec::new()
+        },
+        expires_ms: login.map_or(0, |login| login.expires_ms),
+        name: device.name,
+        user_name: user.user_name,
+        proof,
+    })
+}
+
+fn find(state: &State, portal: &End, grant: &[u8]) -> Option<Device> {
+    let group = state.by_id::<Portal>(portal.subject)?.group;
+    state.phone(&key_of(grant)?).filter(|device| device.phone.as_ref().is_some_and(|phone| phone.group == group))
+}
+
+/// What a portal needs to serve phones; `None` if it must not.
+pub(super) fn settings(edge: &Edge, end: &End, state: &State) -> Result<Option<PhoneSettings>, secrets::Error> {
+    let Some(access) = end.phone_access(state) else { return Ok(None) };
+    // A revoked portal's stream may still be open in the state that has the replacement key.
+    if standing::check_stream(state, &end.peer, edge.ground.now_ms()).is_err() {
+        return Ok(None);
+    }
+    let key = phones::private_key(&edge.secrets, state, &access)?;
+    Ok(key.zip(access.port()).map(|(key, port)| PhoneSettings {
+        private_key: key.to_vec(),
+        sign_in_url: format!("{}/phone/sign-in", edge.public_url),
+        port: port.into(),
+        sign_in_hosts: sign_in_hosts(state, &edge.public_url),
+    }))
+}
+
+fn sign_in_hosts(state: &State, public_url: &str) -> Vec<String> {
+    let mut hosts: BTreeSet<String> = hosts_in(public_url).collect();
+    for provider in state.rows::<Directory>().filter_map(|directory| directory.login) {
+        hosts.extend(hosts_in(&provider.issuer).chain(hosts_in(&provider.saml_metadata)));
+    }
+    hosts.into_iter().collect()
+}
+
+/// The host of a URL, or the hosts of the endpoints in SAML metadata.
+fn hosts_in(text: &str) -> impl Iterator<Item = String> {
+    text.split("Location=").filter_map(|part| {
+        let url = part.trim_start_matches(['"', '\'']);
+        let rest = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://"))?;
+        let host = rest.split(|c: char| !c.is_ascii_alphanumeric() && !"-._".contains(c)).next()?;
+        (!host.is_empty()).then(|| host.to_ascii_lowercase())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sign_in_hosts_come_from_urls_and_saml_endpoints() {
+        let hosts = |text: &str| hosts_in(text).collect::<Vec<_>>();
+        assert_eq!(hosts("https://SSO.example.com:8443/realms/corp"), ["sso.example.com"]);
+        assert_eq!(hosts(r#"<a xmlns="http://www.w3.org/x"><b Location="https://idp.test"/></a>"#), ["idp.test"]);
+        assert!(hosts("urn:example:idp").is_empty());
+    }
+}
