@@ -22,6 +22,7 @@ use tracing::{Instrument as _, debug, debug_span};
 
 use super::handshake::Handshake;
 use super::hop::Hop;
+use super::origin::is_phone;
 use super::overload::RetryBudget;
 use super::source::{Begun, Verdict, Wish};
 use super::spares::{self, HopName};
@@ -166,7 +167,7 @@ fn is_timeout(error: &Error) -> bool {
 
 /// With whom a request for a session takes turns.
 pub(super) fn lane(client: &Client, host: &str, port: u16) -> Option<String> {
-    if client.2.is_empty() { client.lane() } else { Some(format!("{host}:{port}")) }
+    if client.2.is_empty() || is_phone(&client.2) { client.lane() } else { Some(format!("{host}:{port}")) }
 }
 
 /// Repeats a request while brokers are busy, and at another broker if one fails. `once` gets the broker to avoid.

@@ -6,6 +6,7 @@ use selvedge_link::stream::Answer;
 use selvedge_proto::control::{Echo, Query, QueryOutcome, from_end};
 use serde::{Deserialize, Serialize};
 
+use crate::origin::Origin;
 use crate::source::Own;
 use crate::{Client, Error};
 
@@ -23,7 +24,7 @@ pub enum EchoOutcome {
 impl Client {
     /// Pings a host once, from a connector.
     pub async fn echo(&self, host: &str) -> Result<EchoOutcome, Error> {
-        let by_own = |own: Arc<Own>| async move { own.echo(host, self.source_text(), self.3.clone()).await };
+        let by_own = |own: Arc<Own>| async move { own.echo(host, self.origin(), self.3.clone()).await };
         self.ask(by_own, |guest| guest.echo(host, self.3.clone())).await
     }
 }
@@ -32,11 +33,12 @@ impl Own {
     pub(crate) async fn echo(
         &self,
         host: &str,
-        source: String,
+        origin: Origin,
         forwarded: Option<String>,
     ) -> Result<EchoOutcome, Error> {
         let echo = Some(Echo { forwarded: forwarded.unwrap_or_default() });
-        let query = Query { name: host.to_owned(), source, echo, ..Query::default() };
+        let query =
+            Query { name: host.to_owned(), source: origin.source, grant: origin.grant, echo, ..Query::default() };
         let question = |request| from_end::Message::Query(Query { request, ..query.clone() });
         Ok(match self.ask_any(host, 0, question).await? {
             Answer::Records(answer) if answer.outcome() == QueryOutcome::Found => EchoOutcome::Replied,

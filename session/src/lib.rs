@@ -23,6 +23,7 @@ pub mod login;
 mod moves;
 mod names;
 mod on_spare;
+mod origin;
 pub mod os;
 mod overload;
 mod ping;
@@ -79,6 +80,7 @@ pub use status::Status;
 pub use tunnel::Tunnel;
 
 use local::{Guest, Running};
+use origin::Origin;
 use overload::{Caller, Recent, RetryBudget};
 pub use selvedge_link::stream::Resolved;
 use source::Own;
@@ -108,9 +110,9 @@ pub struct Options {
 #[derive(Clone)]
 pub struct Client(
     Arc<Inner>,
-    /// Address of the workload that a gateway speaks for, or of the browser that a portal speaks for.
+    /// Address of the workload that a gateway speaks for, or of the browser or phone that a portal speaks for.
     Option<IpAddr>,
-    /// That browser's grant.
+    /// The grant of that browser or phone.
     Bytes,
     /// The interface that `client up` forwards connections from.
     Option<String>,
@@ -263,11 +265,6 @@ impl Client {
         Self(self.0.clone(), self.1, self.2.clone(), interface)
     }
 
-    /// Address of the workload that it speaks for.
-    pub(crate) fn workload(&self) -> Option<IpAddr> {
-        self.1
-    }
-
     /// Returns true if a broker has sent this process the private zones.
     pub fn knows_zones(&self) -> bool {
         self.own().is_ok_and(|own| own.end.zones.borrow().is_some())
@@ -281,7 +278,11 @@ impl Client {
 
     /// With whom it takes turns, if it speaks for somebody else.
     fn lane(&self) -> Option<String> {
-        self.1.map(|address| address.to_string())
+        self.1.map(|_| self.origin().key())
+    }
+
+    fn origin(&self) -> Origin {
+        Origin { source: self.source_text(), grant: self.2.to_vec() }
     }
 
     fn caller(&self) -> Caller {

@@ -29,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use super::applications::Applications;
+use super::origin::Origin;
 use super::refusals::Refusal;
 use super::source::{Begun, Own, Verdict, Waiting, Wish};
 use super::{Error, Plea, Resolved, Status};
@@ -260,22 +261,22 @@ async fn answer(own: &Arc<Own>, places: &Semaphore, stream: Accepted) -> io::Res
             Ok(text) => Reply::Why(text),
             Err(error) => Reply::Failed(error.to_string()),
         },
-        Question::Resolve { name } => match own.resolve(&name, false, String::new()).await {
+        Question::Resolve { name } => match own.resolve(&name, false, Origin::default()).await {
             Ok(resolved) => Reply::Resolved(resolved.map(|resolved| resolved.address)),
             Err(Error::LookupBusy) => Reply::LookupBusy,
             Err(error) => Reply::Failed(error.to_string()),
         },
-        Question::ResolveNumbered { name } => match own.resolve(&name, true, String::new()).await {
+        Question::ResolveNumbered { name } => match own.resolve(&name, true, Origin::default()).await {
             Ok(resolved) => Reply::ResolvedNumbered(resolved),
             Err(Error::LookupBusy) => Reply::LookupBusy,
             Err(error) => Reply::Failed(error.to_string()),
         },
-        Question::Echo { host, forwarded } => match own.echo(&host, String::new(), forwarded).await {
+        Question::Echo { host, forwarded } => match own.echo(&host, Origin::default(), forwarded).await {
             Ok(outcome) => Reply::Echo(outcome),
             Err(error) => Reply::Failed(error.to_string()),
         },
         Question::Query { name, kind } => {
-            match own.query(&name, kind.try_into().unwrap_or_default(), String::new()).await {
+            match own.query(&name, kind.try_into().unwrap_or_default(), Origin::default()).await {
                 Ok(answer) => Reply::Records(answer.encode_to_vec()),
                 Err(Error::LookupBusy) => Reply::LookupBusy,
                 Err(error) => Reply::Failed(error.to_string()),

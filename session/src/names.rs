@@ -34,13 +34,13 @@ impl Client {
         if !self.is_private(&parsed).await? {
             return Err(Error::NotPrivate(host.to_owned()));
         }
-        let by_own = |own: Arc<Own>| async move { own.resolve(name, wants_number, self.source_text()).await };
+        let by_own = |own: Arc<Own>| async move { own.resolve(name, wants_number, self.origin()).await };
         self.ask(by_own, |guest| guest.resolve(name, wants_number)).await?.ok_or_else(no_such_name)
     }
 
     /// Looks up DNS records of a private name through a connector.
     pub async fn query(&self, name: &str, kind: RecordType) -> Result<QueryAnswer, Error> {
-        let by_own = |own: Arc<Own>| async move { own.query(name, kind, self.source_text()).await };
+        let by_own = |own: Arc<Own>| async move { own.query(name, kind, self.origin()).await };
         self.ask(by_own, |guest| guest.query(name, kind)).await
     }
 
@@ -58,7 +58,7 @@ impl Client {
     pub(crate) async fn numbered(&self, number: u32) -> Result<Option<String>, Error> {
         let _turn = self.0.turns.take(self.lane()).await;
         match self.source().await? {
-            Source::Own(own) => own.numbered(number, self.source_text()).await,
+            Source::Own(own) => own.numbered(number, self.origin()).await,
             Source::Guest => Ok(None),
         }
     }

@@ -31,6 +31,7 @@ use super::endings::Endings;
 use super::handshake::Handshake;
 use super::local::{self, Guest, Socket};
 use super::login::Login;
+use super::origin::{Origin, is_phone};
 use super::overload::{Caller, Recent, Throttle};
 use super::refusals::Refusals;
 use super::spares::{HopName, Spares};
@@ -403,11 +404,19 @@ impl Own {
         &self,
         name: &str,
         wants_number: bool,
-        source: String,
+        origin: Origin,
     ) -> Result<Option<Resolved>, Error> {
-        let resolve = Resolve { request: 0, host: name.to_owned(), wants_number, source, number: 0 };
+        let lane = origin.key();
+        let resolve = Resolve {
+            request: 0,
+            host: name.to_owned(),
+            wants_number,
+            source: origin.source,
+            grant: origin.grant,
+            number: 0,
+        };
         let question = |request| from_end::Message::Resolve(Resolve { request, ..resolve.clone() });
-        match self.ask_patiently(name, &resolve.source, question).await? {
+        match self.ask_patiently(name, &lane, question).await? {
             Answer::Resolved(None) => {
                 self.refusals.note(name, None, &Error::no_such_name(name));
                 Ok(None)
@@ -418,21 +427,26 @@ impl Own {
     }
 
     /// The name whose IPv4 address has this number, if it exists for this user.
-    pub(super) async fn numbered(&self, number: u32, source: String) -> Result<Option<String>, Error> {
-        let resolve = Resolve { source, number: number + 1, ..Resolve::default() };
+    pub(super) async fn numbered(&self, number: u32, origin: Origin) -> Result<Option<String>, Error> {
+        let lane = origin.key();
+        let resolve = Resolve { source: origin.source, grant: origin.grant, number: number + 1, ..Resolve::default() };
         let question = |request| from_end::Message::Resolve(Resolve { request, ..resolve.clone() });
-        Ok(if let Answer::Named(name) = self.ask_patiently("", &resolve.source, question).await? {
-            Some(name)
-        } else {
-            None
-        })
+        Ok(if let Answer::Named(name) = self.ask_patiently("", &lane, question).await? { Some(name) } else { None })
     }
 
     /// DNS records of a name, as far as this user may see them.
-    pub(super) async fn query(&self, name: &str, kind: RecordType, source: String) -> Result<QueryAnswer, Error> {
-        let query = Query { request: 0, name: name.to_owned(), r#type: kind.into(), source, ..Query::default() };
+    pub(super) async fn query(&self, name: &str, kind: RecordType, origin: Origin) -> Result<QueryAnswer, Error> {
+        let lane = origin.key();
+        let query = Query {
+            request: 0,
+            name: name.to_owned(),
+            r#type: kind.into(),
+            source: origin.source,
+            grant: origin.grant,
+            ..Query::default()
+        };
         let question = |request| from_end::Message::Query(Query { request, ..query.clone() });
-        match self.ask_patiently(name, &query.source, question).await? {
+        match self.ask_patiently(name, &lane, question).await? {
             Answer::Records(answer) => Ok(answer),
             _ => Err(another_answer()),
         }
@@ -449,11 +463,11 @@ impl Own {
     async fn ask_patiently(
         &self,
         name: &str,
-        source: &str,
+        lane: &str,
         question: impl Fn(u64) -> from_end::Message,
     ) -> Result<Answer, Error> {
         let begun = Instant::now();
-        let turn = timeout(BUSY_TIMEOUT, self.questions.take(Some(source.to_owned()))).await;
+        let turn = timeout(BUSY_TIMEOUT, self.questions.take(Some(lane.to_owned()))).await;
         let mut retry = BUSY_RETRY;
         let mut refusals = 0;
         while turn.is_ok() && begun.elapsed() < BUSY_TIMEOUT {
@@ -587,10 +601,10 @@ impl Own {
 }
 
 fn claims(wish: &Wish) -> HashMap<String, String> {
-    let os = ("os".to_owned(), std::env::consts::OS.to_owned());
+    let os = (!is_phone(&wish.grant)).then(|| ("os".to_owned(), std::env::consts::OS.to_owned()));
     let program = wish.program.clone().map(|program| ("program".to_owned(), program));
     let forwarded = wish.forwarded.clone().map(|interface| ("forwarded".to_owned(), interface));
-    std::iter::once(os).chain(program).chain(forwarded).collect()
+    os.into_iter().chain(program).chain(forwarded).collect()
 }
 
 pub(super) async fn ask(link: &Link, question: impl FnOnce(u64) -> from_end::Message) -> Result<Answer, Error> {

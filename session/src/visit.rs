@@ -13,6 +13,7 @@ use selvedge_proto::control::{
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use super::origin::is_phone;
 use super::source::{another_answer, ask};
 use super::{Client, Error};
 
@@ -24,10 +25,17 @@ const TURN_TIMEOUT: Duration = Duration::from_secs(5);
 impl Client {
     /// A portal's client that speaks for the browser with this address and grant.
     pub fn for_browser(&self, address: IpAddr, grant: Bytes) -> Self {
+        // A browser chooses its cookie, and a phone's grant is only a public key.
+        let grant = if is_phone(&grant) { Bytes::new() } else { grant };
         Self(self.0.clone(), Some(address), grant, None)
     }
 
-    /// Asks about the browser's grant. `reason` is for a request for approval.
+    /// A portal's client that speaks for the phone with this outer address and WireGuard key.
+    pub fn for_phone(&self, address: IpAddr, public_key: &[u8; 32]) -> Self {
+        Self(self.0.clone(), Some(address), selvedge_proto::phone::grant(public_key), None)
+    }
+
+    /// Asks about the grant of the browser or phone. `reason` is for a request for approval.
     pub async fn visit(&self, purpose: VisitPurpose, reason: &str) -> Result<VisitAnswer, Error> {
         self.ask_about(Visit { purpose: purpose.into(), reason: reason.to_owned(), ..Visit::default() }).await
     }
@@ -60,7 +68,8 @@ impl Client {
     /// The turn lasts until the answer even if the browser has gone, so that cancelled requests cannot fill the stream.
     async fn ask_in_turn(&self, link: Arc<Link>, visit: Visit) -> Result<Result<Answer, Error>, Error> {
         let busy = || Error::Busy { retry_after_ms: 1_000 };
-        let turn = self.0.visits.take(self.1.map(|address| subscriber(address).to_string()));
+        let lane = if is_phone(&self.2) { self.lane() } else { self.1.map(|address| subscriber(address).to_string()) };
+        let turn = self.0.visits.take(lane);
         let turn = timeout(TURN_TIMEOUT, turn).await.map_err(|_| busy())?;
         let asking = tokio::spawn(async move {
             let _turn = turn;

@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use selvedge_link::copy::{Counts, Limits};
-use selvedge_session::ip::{fragments, icmp};
+use selvedge_session::ip::{fragments, icmp, packet};
 use selvedge_session::udp::{self, Inbox, Port, Post};
 use tracing::debug;
 
 use super::forwarded::Admitted;
-use super::{CONNECTIONS_MAX, Flow, MTU, Shared, packet};
+use super::{CONNECTIONS_MAX, Flow, MTU, Shared};
 use crate::Report;
 use crate::udp::Target;
 

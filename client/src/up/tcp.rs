@@ -1,23 +1,34 @@
 //! TCP connections of programs: to our name server, or to an application.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use selvedge_link::copy::{self, Counts, Ended, Limits};
+use selvedge_session::ip::pipe::{self, Pipe};
+use selvedge_session::ip::stack::{self, Connection, Output, Path};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use super::pipe::{self, Pipe};
-use super::stack::{self, Connection};
-use super::{Flow, Shared};
+use super::{Flow, MTU, Shared};
 use crate::dns;
 use crate::{Report, Tunnel};
 
 /// How long a connection that is cut has to tell its program.
 const RESET_TIMEOUT: Duration = Duration::from_millis(100);
+const PATH: Path = Path::Local { mtu: MTU as usize };
+
+impl Output for Shared {
+    async fn send(&self, packets: &mut VecDeque<Vec<u8>>) -> std::io::Result<()> {
+        while let Some(packet) = packets.pop_front() {
+            self.device.send(&packet).await?;
+        }
+        Ok(())
+    }
+}
 
 /// Serves a connection until it ends. `first` is the packet that began it.
 pub(super) async fn serve(
@@ -29,7 +40,7 @@ pub(super) async fn serve(
     let (from, to) = flow;
     if shared.is_name_server(to) && shared.admit(crate::Transport::Tcp, flow).is_some() {
         let ((ours, theirs), broken) = (pipe::pair(), CancellationToken::new());
-        let driven = Connection::new(to, first).drive(&shared.device, packets, ours, &broken);
+        let driven = Connection::new(to, first, PATH).drive(&**shared, packets, ours, &broken);
         return tokio::select! {
             (_, driven) = async { tokio::join!(answer_questions(shared, theirs), driven) } => driven,
             () = shared.ended() => Ok(()),
@@ -39,7 +50,7 @@ pub(super) async fn serve(
         opened = open(shared, flow) => opened,
         () = shared.ended() => None,
     };
-    let Some((tunnel, target)) = opened else { return stack::answer(&shared.device, first, to).await };
+    let Some((tunnel, target)) = opened else { return stack::answer(&**shared, first, to).await };
     let (ours, mut theirs) = pipe::pair();
     let broken = CancellationToken::new();
     let sent = CancellationToken::new();
@@ -65,7 +76,7 @@ pub(super) async fn serve(
         broken.cancel();
         sleep(RESET_TIMEOUT).await;
     };
-    let driven = Connection::new(to, first).drive(&shared.device, packets, ours, &broken);
+    let driven = Connection::new(to, first, PATH).drive(&**shared, packets, ours, &broken);
     tokio::select! {
         (_, driven) = async { tokio::join!(session, driven) } => driven,
         () = cut => Ok(()),

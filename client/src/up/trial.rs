@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
+use selvedge_session::ip::packet::{self, Packet, Protocol};
 use tokio::net::{UdpSocket, lookup_host};
 use tokio::task::block_in_place;
 use tokio::time::{sleep, timeout};
@@ -12,7 +13,6 @@ use tokio_util::sync::CancellationToken;
 use tun_rs::AsyncDevice;
 
 use super::machine::{Domains, Machine as _, source_for};
-use super::packet::{self, Packet, Protocol};
 use super::pool::{PROBE, Pool};
 use super::{MTU, device_error};
 use crate::Profile;

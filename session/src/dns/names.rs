@@ -18,8 +18,8 @@ const KEPT_MAX: usize = 100_000;
 /// How long an address counts as a name's without asking again. Another name gets it only after a month.
 const TRUSTED_FOR: Duration = Duration::from_secs(24 * 3_600);
 
-/// The address of the workload that asks, if it is behind a gateway, and the name.
-type Asked = (Option<IpAddr>, String);
+/// The workload or phone that asks, if any, and the name.
+type Asked = (Option<String>, String);
 
 /// The names that programs have asked for.
 pub struct Names {
@@ -38,7 +38,7 @@ impl Names {
     pub(super) async fn look_up(&self, client: &Client, name: &str, wants_number: bool) -> Result<Resolved, Error> {
         let is_usable =
             |(found, at): &(Resolved, Instant)| at.elapsed() < REUSED_FOR && (found.number.is_some() || !wants_number);
-        let asked = (client.workload(), name.to_owned());
+        let asked = (client.lane(), name.to_owned());
         if let Some((found, _)) = self.recent.lock().get(&asked).cloned().filter(is_usable) {
             return Ok(found);
         }

@@ -2,6 +2,9 @@
 
 pub mod fragments;
 pub mod icmp;
+pub mod packet;
+pub mod pipe;
+pub mod stack;
 
 use std::net::IpAddr;
 

@@ -23,12 +23,14 @@ const GENERATION: usize = 2_048;
 /// Random for each process, so that nobody can choose a grant that shares another's limits.
 static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
-/// Whose request it is: this client's, a workload's behind a gateway, or a browser's at a portal.
+/// Whose request it is: this client's, a workload's behind a gateway, or a browser's or phone's at a portal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Caller(pub(crate) u64);
 
 impl Caller {
     pub(crate) fn new(source: &str, grant: &[u8]) -> Self {
+        // A phone keeps its limits when it roams.
+        let source = if crate::origin::is_phone(grant) { "" } else { source };
         Self(HASHER.hash_one((source, grant)))
     }
 }

@@ -12,11 +12,12 @@ use selvedge_link::copy::Side;
 use selvedge_proto::resume::BATCH_BYTES;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-pub(super) struct Pipe(pub(super) Reader, pub(super) Writer);
+/// One end of a two-way byte stream.
+pub struct Pipe(pub Reader, pub Writer);
 /// Dropping it makes writes fail.
-pub(super) struct Reader(Arc<Mutex<Direction>>);
+pub struct Reader(Arc<Mutex<Direction>>);
 /// Dropping it ends the bytes.
-pub(super) struct Writer(Arc<Mutex<Direction>>);
+pub struct Writer(Arc<Mutex<Direction>>);
 
 #[derive(Default)]
 struct Direction {
@@ -26,7 +27,8 @@ struct Direction {
     waiting: Option<Waker>,
 }
 
-pub(super) fn pair() -> (Pipe, Pipe) {
+/// Creates two connected ends.
+pub fn pair() -> (Pipe, Pipe) {
     let [forth, back]: [Arc<Mutex<Direction>>; 2] = Default::default();
     (Pipe(Reader(back.clone()), Writer(forth.clone())), Pipe(Reader(forth), Writer(back)))
 }
@@ -44,7 +46,7 @@ impl Direction {
 
 impl Reader {
     /// Returns nothing at the end. **Cancel safety**: safe.
-    pub(super) async fn take(&self, bytes_max: usize) -> BytesMut {
+    pub async fn take(&self, bytes_max: usize) -> BytesMut {
         poll_fn(|cx| self.poll_take(cx, bytes_max)).await
     }
 
@@ -64,11 +66,12 @@ impl Reader {
 
 impl Writer {
     /// Returns how many bytes were copied. **Cancel safety**: safe.
-    pub(super) async fn write(&self, bytes: &[u8]) -> io::Result<usize> {
+    pub async fn write(&self, bytes: &[u8]) -> io::Result<usize> {
         poll_fn(|cx| self.poll_give(cx, || bytes.into())).await
     }
 
-    pub(super) fn close(&self) {
+    /// Ends the stream after the bytes already written.
+    pub fn close(&self) {
         self.0.lock().close();
     }
 

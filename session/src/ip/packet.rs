@@ -2,25 +2,29 @@
 
 use std::net::SocketAddr;
 
-use selvedge_session::ip::Header;
 use smoltcp::phy::ChecksumCapabilities;
 use smoltcp::wire::{IpAddress, IpProtocol, IpRepr, TcpPacket, UdpPacket, UdpRepr};
 
-/// Hops that a packet may take; it takes one.
-const HOPS: u8 = 64;
+use super::{HOPS, Header};
 
 /// A packet from a program.
-pub(super) struct Packet<'a> {
-    pub(super) from: SocketAddr,
-    pub(super) to: SocketAddr,
-    pub(super) protocol: Protocol<'a>,
+pub struct Packet<'a> {
+    /// The source; its port is 0 for ICMP.
+    pub from: SocketAddr,
+    /// The destination; its port is 0 for ICMP.
+    pub to: SocketAddr,
+    /// The transport protocol.
+    pub protocol: Protocol<'a>,
 }
 
-pub(super) enum Protocol<'a> {
+/// The transport protocol of a [`Packet`].
+pub enum Protocol<'a> {
+    /// A TCP segment.
     Tcp {
         /// It begins a connection.
         is_first: bool,
     },
+    /// A UDP datagram, with its payload.
     Udp(&'a [u8]),
     /// ICMP, of which only requests for an echo get an answer.
     Echo,
@@ -28,7 +32,7 @@ pub(super) enum Protocol<'a> {
 
 impl<'a> Packet<'a> {
     /// Parses a reassembled packet; none if it is malformed, or neither UDP nor unicast TCP or ICMP.
-    pub(super) fn parse(bytes: &'a [u8]) -> Option<Self> {
+    pub fn parse(bytes: &'a [u8]) -> Option<Self> {
         let (Header { from, to, protocol }, payload) = Header::parse(bytes)?;
         // A stack cannot have such an address.
         if protocol != IpProtocol::Udp && !IpAddress::from(to).is_unicast() {
@@ -52,7 +56,7 @@ impl<'a> Packet<'a> {
 }
 
 /// A UDP packet; none if the addresses are of different kinds.
-pub(super) fn datagram(from: SocketAddr, to: SocketAddr, payload: &[u8]) -> Option<Vec<u8>> {
+pub fn datagram(from: SocketAddr, to: SocketAddr, payload: &[u8]) -> Option<Vec<u8>> {
     if from.is_ipv4() != to.is_ipv4() {
         return None;
     }
