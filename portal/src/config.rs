@@ -42,6 +42,18 @@ struct File {
     drain_ms: Option<u64>,
     #[serde(default)]
     via: Via,
+    #[serde(default)]
+    phones: Phones,
+}
+
+/// Local settings for phones. The brokers decide whether phones are served.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Phones {
+    /// By default every address, at the port that phones dial.
+    pub(super) listen: Option<SocketAddr>,
+    /// DNS servers for public names; the system's if empty.
+    pub(super) name_servers: Vec<SocketAddr>,
 }
 
 /// The broker on this server, whose port the portal shares.
@@ -91,6 +103,7 @@ pub struct Config {
     pub(super) connections_per_address_max: usize,
     pub(super) drain: Duration,
     pub(super) via: Via,
+    pub(super) phones: Phones,
 }
 
 impl Config {
@@ -160,6 +173,9 @@ impl Config {
             };
             *wildcard = format!("*.{domain}");
         }
+        if let Some(address) = file.phones.listen.iter().chain(&file.phones.name_servers).find(|at| at.port() == 0) {
+            return Err(format!("`phones`: `{address}` needs a port other than 0"));
+        }
         let limit = |name: &str, value: usize| config::within(name, value, 1..=CONNECTIONS_MAX);
         let per_address = file.connections_per_address_max.unwrap_or(512);
         let listen = file.listen.unwrap_or(([0; 4], 443).into());
@@ -191,6 +207,7 @@ impl Config {
             acme_secret: file.acme_secret,
             application_ca: file.application_ca,
             via: file.via,
+            phones: file.phones,
         })
     }
 }
@@ -207,6 +224,7 @@ mod tests {
             ("", "no certificates"),
             ("listen = '0.0.0.0:443'\n[broker]", "cannot be combined"),
             ("[acme]", "agree_to_terms"),
+            ("[broker]\n[phones]\nlisten = '0.0.0.0:0'", "a port other than 0"),
             ("[acme]\nagree_to_terms = true\nwildcards = ['*.a.example']", "needs `acme.dns_hook`"),
             ("[acme]\nagree_to_terms = true\ndns_hook = ['x']\nwildcards = ['a.example']", "not a name such as"),
             ("[acme]\nagree_to_terms = true\neab_key_id = 'x'", "must be set together"),

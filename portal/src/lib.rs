@@ -1,4 +1,4 @@
-//! The portal: presents web applications to browsers, for users who have no client.
+//! The portal: presents web applications to browsers, for users who have no client, and serves phones over WireGuard.
 //!
 //! It ends the browser's TLS, finds the user's grant in a cookie, and sends each request on through a session that has the
 //! user as its principal.
@@ -27,6 +27,7 @@ mod locations;
 mod mend;
 mod metric_names;
 mod pages;
+mod phones;
 mod plain_identity;
 mod pool;
 mod program;
@@ -199,6 +200,7 @@ async fn serve(service: &Service, config: Config, from_broker: Option<Incoming>)
     }
     tasks.spawn(certificates::keep(portal.clone()));
     tasks.spawn(acme::keep(portal.clone()));
+    tasks.spawn(phones::keep(portal.clone(), portal.client.portal_settings()?));
     let outcome = tokio::select! {
         outcome = portal.follow() => outcome,
         () = portal.visitors.tidy() => Ok(()),

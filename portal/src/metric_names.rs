@@ -7,6 +7,8 @@ pub(crate) const PORTAL_LIMITS: Limits =
     Limits { open: "selvedge_portal_open", limited: "selvedge_portal_limited_total" };
 /// Counter: requests of browsers, by `outcome`.
 pub(crate) const PORTAL_REQUESTS: &str = "selvedge_portal_requests_total";
+/// Counter: WireGuard handshakes of phones, by `outcome`.
+pub(crate) const PORTAL_PHONE_HANDSHAKES: &str = "selvedge_portal_phone_handshakes_total";
 /// Counter: orders of certificates, by `outcome`.
 pub(crate) const PORTAL_ORDERS: &str = "selvedge_portal_acme_orders_total";
 /// Gauge: host names of a portal that have no valid certificate.

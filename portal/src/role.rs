@@ -50,6 +50,7 @@ impl Role for Portal {
         fixed.keep("health", &mut new.health, &old.health);
         fixed.keep("proxy_protocol_from", &mut new.proxy_protocol_from, &old.proxy_protocol_from);
         fixed.keep("acme_secret", &mut new.acme_secret, &old.acme_secret);
+        fixed.keep("phones", &mut new.phones, &old.phones);
         fixed.keep("via", &mut new.via, &old.via);
         let trust = Trust::load(&new)?;
         self.certificates.replace_files(&new)?;

@@ -1,8 +1,11 @@
-//! What is wrong with certificates, for `selvedge health`: the portal's own, and those that applications present.
+//! Problems for `selvedge health`: the portal's certificates, those that applications present, and the port for phones.
 
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
+
+/// Stands in for a host name, for problems with serving phones.
+pub(super) const PHONES: &str = "(phones)";
 
 /// By the public host name of an application; the portal's own has the empty name, and so comes first.
 #[derive(Default)]
@@ -21,7 +24,7 @@ impl Troubles {
     /// The first problem, and how many more there are. Forgets those of applications that are gone.
     pub(super) fn summary(&self, exists: impl Fn(&str) -> bool) -> Option<String> {
         let mut all = self.0.lock();
-        all.retain(|hostname, _| hostname.is_empty() || exists(hostname));
+        all.retain(|hostname, _| hostname.is_empty() || hostname == PHONES || exists(hostname));
         let first = all.values().next()?;
         Some(if all.len() == 1 { first.clone() } else { format!("{} problems, first: {first}", all.len()) })
     }

@@ -29,6 +29,17 @@ service:
   loadBalancerClass: ""
   loadBalancerSourceRanges: []
 
+# A second Service, for WireGuard. Many load balancers cannot mix TCP and UDP.
+phones:
+  enabled: false
+  port: 51820
+  service:
+    type: LoadBalancer
+    annotations: {}
+    externalTrafficPolicy: Local
+    loadBalancerClass: ""
+    loadBalancerSourceRanges: []
+
 replicas: 2
 # How long a stopping portal waits for requests and WebSockets to end.
 drainSeconds: 20

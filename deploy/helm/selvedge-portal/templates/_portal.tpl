@@ -12,5 +12,6 @@
 {{- end -}}
 {{- $config := merge (dict "listen" "0.0.0.0:8443" "certificates" $certificates) (include "selvedge.joining" . | fromYaml) -}}
 {{- if .Values.config.acme }}{{ $_ := set $config "acme_secret" (include "portal.acmeSecret" .) }}{{ end -}}
+{{- if (.Values.phones).enabled }}{{ $_ := set $config "phones" (dict "listen" "0.0.0.0:51820") }}{{ end -}}
 {{- include "selvedge.toml" (list . $config) -}}
 {{- end }}

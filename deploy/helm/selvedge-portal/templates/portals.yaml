@@ -42,6 +42,9 @@ spec:
           ports:
             - {name: https, containerPort: 8443}
             - {name: health, containerPort: 8090}
+            {{- if (.Values.phones).enabled }}
+            - {name: phones, containerPort: 51820, protocol: UDP}
+            {{- end }}
           {{- include "selvedge.probes" . | nindent 10 }}
           {{- include "selvedge.preStop" . | nindent 10 }}
           resources:
