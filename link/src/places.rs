@@ -1,6 +1,7 @@
 //! Limits on what callers may have at a time, so that one cannot crowd out the others.
 
 use std::collections::HashMap;
+use std::hash::Hash;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
@@ -8,29 +9,32 @@ use parking_lot::Mutex;
 
 use crate::metrics::Limits;
 
-/// A number of places, in all and for each source address.
+/// A number of places, in all and for each caller, which is usually a source address.
 #[derive(Clone)]
-pub struct Places {
+pub struct Places<K = IpAddr> {
     metrics: Limits,
     what: &'static str,
-    taken: Arc<Mutex<Taken>>,
+    taken: Arc<Mutex<Taken<K>>>,
 }
 
-#[derive(Default)]
-struct Taken {
+struct Taken<K> {
     all_max: usize,
     each_max: usize,
     all: usize,
-    by_address: HashMap<IpAddr, usize>,
+    by_caller: HashMap<K, usize>,
 }
 
 /// One place, until it is dropped.
-pub struct Place(Places, IpAddr);
+pub struct Place<K: Copy + Eq + Hash = IpAddr>(Places<K>, K);
 
-impl Places {
+impl<K: Copy + Eq + Hash> Places<K> {
     /// `what` is the label in `metrics`.
     pub fn new(metrics: Limits, what: &'static str, all_max: usize, each_max: usize) -> Self {
-        Self { metrics, what, taken: Arc::new(Mutex::new(Taken { all_max, each_max, ..Taken::default() })) }
+        Self {
+            metrics,
+            what,
+            taken: Arc::new(Mutex::new(Taken { all_max, each_max, all: 0, by_caller: HashMap::new() })),
+        }
     }
 
     /// Changes the limits. Places that are taken stay taken.
@@ -40,16 +44,16 @@ impl Places {
     }
 
     /// Takes a place; none if a limit is reached.
-    pub fn take(&self, address: IpAddr) -> Option<Place> {
+    pub fn take(&self, caller: K) -> Option<Place<K>> {
         let mut taken = self.taken.lock();
-        if taken.all >= taken.all_max || taken.by_address.get(&address).is_some_and(|own| *own >= taken.each_max) {
+        if taken.all >= taken.all_max || taken.by_caller.get(&caller).is_some_and(|own| *own >= taken.each_max) {
             metrics::counter!(self.metrics.limited, "what" => self.what).increment(1);
             return None;
         }
         taken.all += 1;
-        *taken.by_address.entry(address).or_default() += 1;
+        *taken.by_caller.entry(caller).or_default() += 1;
         metrics::gauge!(self.metrics.open, "what" => self.what).set(taken.all as f64);
-        Some(Place(self.clone(), address))
+        Some(Place(self.clone(), caller))
     }
 
     /// Number of places in use.
@@ -58,13 +62,13 @@ impl Places {
     }
 }
 
-impl Drop for Place {
+impl<K: Copy + Eq + Hash> Drop for Place<K> {
     fn drop(&mut self) {
-        let Self(places, address) = self;
+        let Self(places, caller) = self;
         let mut taken = places.taken.lock();
         taken.all -= 1;
-        if let Some(own) = taken.by_address.remove(address).filter(|own| *own > 1) {
-            taken.by_address.insert(*address, own - 1);
+        if let Some(own) = taken.by_caller.remove(caller).filter(|own| *own > 1) {
+            taken.by_caller.insert(*caller, own - 1);
         }
         metrics::gauge!(places.metrics.open, "what" => places.what).set(taken.all as f64);
     }
@@ -93,6 +97,6 @@ mod tests {
         taken.remove(0);
         assert!(places.take(one).is_some());
         drop(taken);
-        assert!(places.taken() == 0 && places.taken.lock().by_address.is_empty());
+        assert!(places.taken() == 0 && places.taken.lock().by_caller.is_empty());
     }
 }
