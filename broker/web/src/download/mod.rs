@@ -132,6 +132,7 @@ impl Context {
             host: self.login.public_url.trim_start_matches("https://").to_owned(),
             pin: (!self.is_trusted()).then(|| self.anchors.pin().to_string()),
             script_url: format!("{}/download/install.sh", self.login.public_url),
+            serves_phones: crate::login::phones::is_enabled(&self.cluster.state()),
         }
     }
 }

@@ -9,6 +9,7 @@ use super::folder::{Package, System};
 #[template(path = "download.html")]
 pub(super) struct Page {
     is_phone: bool,
+    serves_phones: bool,
     offers: Vec<Offer>,
     host: String,
     repositories: Repositories,
@@ -29,6 +30,8 @@ pub(super) struct Cluster {
     pub pin: Option<String>,
     /// URL of the install script.
     pub script_url: String,
+    /// Phone access is turned on.
+    pub serves_phones: bool,
 }
 
 struct Offer {
@@ -53,7 +56,13 @@ impl Page {
         offers.sort_by_key(|offer| !offer.is_suggested);
         // Package managers would reject the certificate.
         let repositories = if cluster.pin.is_some() { Repositories::default() } else { repositories };
-        Self { is_phone: suggested.is_none(), offers, host: cluster.host.clone(), repositories }
+        Self {
+            is_phone: suggested.is_none(),
+            serves_phones: cluster.serves_phones,
+            offers,
+            host: cluster.host.clone(),
+            repositories,
+        }
     }
 }
 
@@ -130,6 +139,7 @@ mod tests {
             host: "a.example".to_owned(),
             pin: pin.map(str::to_owned),
             script_url: "https://a.example/i.sh".to_owned(),
+            serves_phones: false,
         };
         let package = |ending| Package::parse(&format!("selvedge_1.0.0_{ending}")).unwrap();
         let repositories = Repositories { has_apt: true, has_dnf: false };
@@ -172,11 +182,12 @@ mod tests {
     }
 
     #[test]
-    fn phones_are_told_that_they_are_not_supported() {
+    fn phones_are_offered_wireguard_only_if_phone_access_is_on() {
         for user_agent in [ANDROID, IPHONE] {
             let page = page(user_agent, None, &ALL);
             assert!(page.offers.iter().all(|offer| !offer.is_suggested));
-            assert!(page.render().unwrap().contains("Phones and tablets are not supported"));
+            assert!(page.render().unwrap().contains("turn on phone access"));
+            assert!(Page { serves_phones: true, ..page }.render().unwrap().contains("Add a phone"));
         }
     }
 

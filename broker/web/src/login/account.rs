@@ -23,6 +23,7 @@ use super::console_cookie::{COOKIE, with_cookie};
 use super::local::own_passkeys::{self, Passkeys};
 use super::local::passkey_change;
 use super::page::{Link, problem, render};
+use super::phones::list::Phones;
 use super::sealed::to_text;
 use super::terminal::end_login;
 use super::{Request, cookie};
@@ -99,6 +100,7 @@ struct Page {
     has_role: bool,
     applications: Applications,
     devices: Vec<Item>,
+    phones: Phones,
     logins: Vec<Item>,
     passkeys: Option<Passkeys>,
 }
@@ -123,7 +125,8 @@ async fn show(State(context): State<Arc<Context>>, own: SignedIn, headers: Heade
         user_name: user.user_name.clone(),
         has_role: state.roles_in(login, user).any(|role| role != AdminRole::Unspecified),
         applications,
-        devices: state.devices_of(user.id()).filter(|row| !row.revoked).map(device).collect(),
+        devices: state.devices_of(user.id()).filter(|row| !row.revoked && row.phone.is_none()).map(device).collect(),
+        phones: Phones::of(&context, &own),
         logins: state
             .logins_of(user.id())
             .into_iter()
@@ -178,7 +181,7 @@ fn is_own_form(headers: &HeaderMap, public_url: &str) -> bool {
 }
 
 /// The details by which users recognise a device.
-fn about(state: &Applied, device: &Device, now_ms: u64) -> String {
+pub(super) fn about(state: &Applied, device: &Device, now_ms: u64) -> String {
     let details = state.device_details(device.id());
     let last_seen = details.last_seen_ms.map(|at_ms| match selvedge_domain::device::is_recent(at_ms, now_ms) {
         true => "Seen within the last hour".to_owned(),
@@ -200,6 +203,7 @@ fn place(own: &SignedIn, login: &Login) -> String {
     let device = login.device.and_then(|id| own.state.by_id::<Device>(id));
     let portal = login.browser.as_ref().and_then(|browser| own.state.by_id::<PortalGroup>(browser.group));
     match (device, portal) {
+        (Some(device), _) if device.phone.is_some() => format!("WireGuard on {}", device.name),
         (Some(device), _) => format!("Client on {}", device.name),
         (None, Some(group)) if group.spec.hostname.is_empty() => "A web application".to_owned(),
         (None, Some(group)) => format!("Web applications at {}", group.spec.hostname),

@@ -27,6 +27,7 @@ pub(super) struct Applications {
     /// URLs and host names of start pages, which also list what needs an approval or a stronger sign-in.
     portals: Vec<(String, String)>,
     setup: ClientSetup,
+    serves_phones: bool,
     public_url: String,
 }
 
@@ -56,7 +57,8 @@ impl Applications {
         let state = context.cluster.state();
         let portals =
             state.rows::<PortalGroup>().filter_map(|row| Some((row.spec.start_page()?, row.spec.hostname))).collect();
-        Ok(Self { list, portals, setup, public_url: context.login.public_url.clone() })
+        let serves_phones = super::phones::is_enabled(&state);
+        Ok(Self { list, portals, setup, serves_phones, public_url: context.login.public_url.clone() })
     }
 }
 

@@ -26,8 +26,8 @@ use super::restart::{self, outdated};
 use super::sealed::{from_text, open, seal, to_text};
 use super::terminal::{console, no_randomness};
 use super::{
-    Confirmation, Failed, LOGIN_MS, Purpose, Request, Strength, Verified, Visit, local, openid, portal, saml, tabs,
-    visits, way_back,
+    Confirmation, Failed, LOGIN_MS, Purpose, Request, Strength, Verified, Visit, local, openid, phones, portal, saml,
+    tabs, visits, way_back,
 };
 use crate::auth::Need;
 use crate::enrol::take;
@@ -303,7 +303,7 @@ async fn callback(State(context): State<Arc<Context>>, headers: HeaderMap, back:
     let Some(visit) = found else { return way_back::page(&context, &destination) };
     let response = match visit.has_expired(&context) {
         true => restart::renewed(&context, &visit.request),
-        false => openid::returned(&context, &visit, back)
+        false => openid::returned(&context, &headers, &visit, back)
             .await
             .unwrap_or_else(|stop| stopped(&context, &visit.request, stop)),
     };
@@ -313,9 +313,13 @@ async fn callback(State(context): State<Arc<Context>>, headers: HeaderMap, back:
 /// Continues with a user whom the provider has signed in: in the terminal, or by asking which machine it is for.
 pub(super) async fn proceed(
     context: &Context,
+    headers: &HeaderMap,
     directory: &Directory,
     mut verified: Verified,
 ) -> Result<Response, Stop> {
+    if verified.request.page == phones::add::PATH {
+        return phones::add::ask_name(context, verified);
+    }
     let now_ms = context.cluster.now_ms();
     let settings = directory.login.as_deref().cloned().unwrap_or_default();
     // Providers remember users for longer than a login may last here.
@@ -345,6 +349,9 @@ pub(super) async fn proceed(
     let name = user.map(|user| user.user_name).or_else(|| verified.address.clone()).unwrap_or_default();
     if let Some(asked) = verified.request.portal.clone() {
         return portal::finish(context, verified, asked).await;
+    }
+    if verified.request.page == phones::renew::PATH {
+        return phones::renew::finish(context, headers, verified).await;
     }
     if verified.request.console {
         let response = Redirect::to(&restart::console_url(context, &verified.request)).into_response();

@@ -19,6 +19,7 @@ mod local;
 mod openid;
 pub(crate) mod page;
 mod pauses;
+pub(crate) mod phones;
 mod portal;
 mod recheck;
 mod restart;
@@ -100,7 +101,7 @@ pub fn console_page(wanted: &str) -> &str {
 
 /// Pages for browsers.
 pub(super) fn pages() -> Vec<Route> {
-    browser::routes().into_iter().chain(local::routes()).chain(account::routes()).collect()
+    browser::routes().into_iter().chain(local::routes()).chain(account::routes()).chain(phones::routes()).collect()
 }
 
 /// Requests of terminals.
@@ -128,7 +129,7 @@ struct Request {
     port: Option<u16>,
     /// SHA-256 of the code, in hexadecimal digits.
     code_sha256: Option<String>,
-    /// Name of the machine.
+    /// Name of the machine, or the ID of a phone that signs in.
     machine: String,
     /// Address of the terminal.
     source: IpAddr,
@@ -136,10 +137,10 @@ struct Request {
     anew: bool,
     /// The machine says that it has to be enrolled.
     is_new: bool,
-    /// It is for the console in the browser itself, not for a terminal.
+    /// It is for a page in the browser itself, not for a terminal.
     #[serde(default)]
     console: bool,
-    /// The account page, or the page of the console, to go to afterwards.
+    /// The page to continue at: see [`restart::own_page`].
     #[serde(default)]
     page: String,
     /// Set if it is for a portal.

@@ -1,5 +1,6 @@
 //! The browser's way to an OpenID provider and back.
 
+use axum::http::HeaderMap;
 use axum::response::Response;
 use selvedge_domain::policy::CAUTIOUS_SINCE;
 use selvedge_domain::rows::Directory;
@@ -40,7 +41,12 @@ pub(super) fn start<'a>(context: &Context, settings: &spec::Directory, visit: &'
 }
 
 /// Continues after the provider has sent the browser back.
-pub(super) async fn returned(context: &Context, visit: &Visit, back: Callback) -> Result<Response, Stop> {
+pub(super) async fn returned(
+    context: &Context,
+    headers: &HeaderMap,
+    visit: &Visit,
+    back: Callback,
+) -> Result<Response, Stop> {
     let directory = super::directory(context, visit.directory)?;
     let settings = directory.login.as_deref().cloned().unwrap_or_default();
     let (providers, start) = (&context.login.providers, start(context, &settings, visit));
@@ -63,7 +69,7 @@ pub(super) async fn returned(context: &Context, visit: &Visit, back: Callback) -
         return Ok(leave(context, request, &directory, visit.hint.as_deref()).await);
     }
     let verified = verified(context, &directory, visit, issued.map_err(wrong)?).await.map_err(wrong)?;
-    proceed(context, &directory, verified).await
+    proceed(context, headers, &directory, verified).await
 }
 
 async fn verified(

@@ -17,10 +17,10 @@ use serde::Deserialize;
 use super::cookies::{self, cookie};
 use super::page::{Link, problem, render};
 use super::sealed::to_text;
-use super::{Request, portal};
+use super::{Request, phones, portal};
 use crate::Context;
 
-/// Says what the browser's last login was for: the ID of a portal group, the account page, or one of the next two.
+/// Says what the browser's last login was for: the ID of a portal group, one of [`USER_PAGES`], or one of the next two.
 const LAST: &str = "__Host-selvedge-last";
 const CONSOLE: &str = "console";
 const TERMINAL: &str = "terminal";
@@ -33,13 +33,16 @@ const TARGET_BYTES_MAX: usize = 1_024;
 /// Most bytes of an error that are read for its page.
 const PROBLEM_BYTES_MAX: usize = 8 * 1024;
 
+/// The pages outside the console that a login can be for.
+const USER_PAGES: [&str; 3] = [super::account::PATH, phones::add::PATH, phones::renew::PATH];
+
 const EXPIRED: &str = "This link has expired";
 
 /// Notes in the browser what it signs in for.
 pub(super) fn remember(response: Response, request: &Request) -> Response {
     let last = match &request.portal {
         Some(portal) => portal.group.to_string(),
-        None if request.page == super::account::PATH => request.page.clone(),
+        None if USER_PAGES.contains(&request.page.as_str()) => request.page.clone(),
         None if request.console => CONSOLE.to_owned(),
         None => TERMINAL.to_owned(),
     };
@@ -74,9 +77,9 @@ pub(super) fn console_url(context: &Context, request: &Request) -> String {
     format!("{}{}", context.login.public_url, own_page(&request.page))
 }
 
-/// The account page or a page of the console, whatever is asked for.
+/// One of [`USER_PAGES`] or a page of the console, whatever is asked for.
 pub(super) fn own_page(wanted: &str) -> &str {
-    if wanted == super::account::PATH { wanted } else { super::console_page(wanted) }
+    if USER_PAGES.contains(&wanted) { wanted } else { super::console_page(wanted) }
 }
 
 /// For a step that belongs to no login of this browser.
@@ -109,7 +112,7 @@ pub(super) async fn again(State(context): State<Arc<Context>>, headers: HeaderMa
     let last = cookie(&headers, LAST).unwrap_or_default();
     match last.parse().ok().and_then(|id| context.cluster.state().by_id::<PortalGroup>(id)) {
         Some(group) => Redirect::to(&start_page(&group)).into_response(),
-        None if last == super::account::PATH => Redirect::to(last).into_response(),
+        None if USER_PAGES.contains(&last) => Redirect::to(last).into_response(),
         None if last == CONSOLE => Redirect::to("/console").into_response(),
         None => choices_page(&context, last == TERMINAL),
     }

@@ -141,14 +141,14 @@ pub(super) async fn respond(
     };
     let response = match visit.has_expired(&context) {
         true => renewed(&context, &visit.request),
-        false => accept(&context, visit, &posted.response)
+        false => accept(&context, &headers, visit, &posted.response)
             .await
             .unwrap_or_else(|stop| stopped(&context, &visit.request, stop)),
     };
     visits::end(&context, &headers, visit, response)
 }
 
-async fn accept(context: &Context, visit: &Visit, response: &str) -> Result<Response, Stop> {
+async fn accept(context: &Context, headers: &HeaderMap, visit: &Visit, response: &str) -> Result<Response, Stop> {
     let directory = super::directory(context, visit.directory)?;
     let settings = directory.login.as_deref().cloned().unwrap_or_default();
     let (request, now_ms) = (request_id(visit), context.cluster.now_ms());
@@ -188,7 +188,7 @@ async fn accept(context: &Context, visit: &Visit, response: &str) -> Result<Resp
         directory: visit.directory,
         request: visit.request.clone(),
     };
-    proceed(context, &directory, verified).await
+    proceed(context, headers, &directory, verified).await
 }
 
 /// What a provider says about an attribute. Microsoft sends a link instead of more than 150 groups.

@@ -385,6 +385,7 @@ pub(super) async fn log_in(context: &Context, verified: Verified, on: LogInOn) -
     let target = match &on {
         LogInOn::Device(device) => format!("device/{device}"),
         LogInOn::NewDevice(new) => format!("device:{}", new.name),
+        LogInOn::NewPhone(new) => format!("device:{}", new.name),
         LogInOn::Api(_) | LogInOn::Own(_) => "api".to_owned(),
         LogInOn::Portal(_) => "portal".to_owned(),
     };

@@ -179,7 +179,8 @@ pub(in crate::login) async fn after_invitation(
     let by_passkey = login.methods.iter().any(|method| method == "passkey");
     let verified = Verified { login_ms: login.login_ms, ..verified(context, request.clone(), &user, by_passkey) };
     let directory = state.local_directory()?;
-    let response = proceed(context, &directory, verified).await.unwrap_or_else(|stop| stopped(context, request, stop));
+    let response =
+        proceed(context, headers, &directory, verified).await.unwrap_or_else(|stop| stopped(context, request, stop));
     Some(cookies::delete(response, COOKIE))
 }
 

@@ -69,7 +69,7 @@ impl Entered {
 }
 
 /// Another site must not sign a browser in as somebody else.
-fn check_own_page(headers: &HeaderMap) -> Result<(), Stop> {
+pub(super) fn check_own_page(headers: &HeaderMap) -> Result<(), Stop> {
     if headers.get("sec-fetch-site").is_some_and(|site| site != "same-origin") {
         return Err(Stop::new(
             StatusCode::FORBIDDEN,

@@ -133,7 +133,8 @@ pub(super) async fn submit(
                 context.limiter.refund(who, now);
             }
             let directory = context.cluster.state().local_directory().unwrap_or_default();
-            let proceeded = proceed(&context, &directory, verified(&context, request.clone(), &user, by_passkey)).await;
+            let proceeded =
+                proceed(&context, &headers, &directory, verified(&context, request.clone(), &user, by_passkey)).await;
             return Ok(proceeded.unwrap_or_else(|stop| stopped(&context, &request, stop)));
         }
         Err(Refusal::Broker(problem)) => return Ok(again(problem)),
