@@ -65,6 +65,16 @@ pub struct DeviceView {
     pub serial: Option<String>,
     /// When a broker last heard from it, to about an hour: cluster time in milliseconds; null if unknown.
     pub last_seen_ms: Option<u64>,
+    /// Present if it is a phone or tablet that connects with WireGuard.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub phone: Option<crate::phones::PhoneView>,
+}
+
+impl DeviceView {
+    /// What is wrong with a phone, unless the other fields already say so.
+    pub fn phone_problem(&self) -> Option<&'static str> {
+        self.phone.as_ref().filter(|_| !self.revoked && !self.disabled && !self.held)?.problem()
+    }
 }
 
 /// Devices.

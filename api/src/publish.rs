@@ -7,7 +7,8 @@ use utoipa::ToSchema;
 
 use crate::machines::PortalList;
 
-const NO_PORTAL: &str = "this broker's server has no usable portal. Run `sudo selvedge setup NAME` there again, or \
+/// What to do when there is neither a portal group nor a built-in portal.
+pub const NO_PORTAL: &str = "this broker's server has no usable portal. Run `sudo selvedge setup NAME` there again, or \
     start the portal's container, and finalise any upgrade. For another server, add a portal group, then run \
     `selvedge portal create`";
 const NO_CERTIFICATE: &str = "the portal has no certificate yet. In /etc/selvedge/portal.toml, or in its container's \
@@ -29,6 +30,13 @@ pub struct BuiltInPortal {
     pub has_certificates: bool,
     /// Browsers reach the broker's port through a web server.
     pub is_behind_web_server: bool,
+}
+
+impl BuiltInPortal {
+    /// The portal group to create for it.
+    pub fn new_group(&self) -> PortalGroup {
+        PortalGroup { name: self.group.clone(), port: self.port.map_or(0, u32::from), ..PortalGroup::default() }
+    }
 }
 
 /// The change that publishes a web application.
@@ -95,15 +103,7 @@ fn choose_group(
     }));
     match (&groups[..], built_in.filter(|portal| is_meant(&portal.group))) {
         (&[only], _) => Ok((only.clone(), false)),
-        ([], Some(portal)) => {
-            let group = PortalGroup {
-                name: portal.group.clone(),
-
-                port: portal.port.map_or(0, u32::from),
-                ..PortalGroup::default()
-            };
-            Ok((group, true))
-        }
+        ([], Some(portal)) => Ok((portal.new_group(), true)),
         ([], None) if name.is_empty() => Err(NO_PORTAL.to_owned()),
         ([], None) => Err(format!("portal group `{name}` not found")),
         _ => Err("there are several portal groups: choose one (`--portal-group`)".to_owned()),

@@ -260,6 +260,9 @@ pub enum Command {
     /// Manage users' devices and their posture
     #[command(subcommand, alias = "devices")]
     Device(device::Command),
+    /// Let phones and tablets connect with the WireGuard app
+    #[command(subcommand, alias = "phones")]
+    Phone(crate::command::phone::Command),
     /// Manage SIEM destinations for the audit log
     #[command(subcommand, alias = "receivers")]
     Receiver(receiver::Command),

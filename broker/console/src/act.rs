@@ -10,6 +10,7 @@ use selvedge_api::ca::EndRotation;
 use selvedge_api::cluster::Drain;
 use selvedge_api::machines::{Deletion, ReadmissionAnswer, ReleaseAsked, Revoke};
 use selvedge_api::people::{GroupRole, Which, WhichLocalUser};
+use selvedge_api::phones::{DisablePhones, EnablePhones};
 use selvedge_api::sessions::Cut;
 use selvedge_api::updates::{ResumeRollouts, WhichRollouts};
 use selvedge_broker_web::ask::{ANSWER_TIMEOUT, Refused};
@@ -100,6 +101,13 @@ pub(super) async fn act(visitor: Visitor, Form(sent): Form<Sent>) -> Response {
             }
             None => return stopped(StatusCode::BAD_REQUEST, "Invalid request", "Go back and try again."),
         },
+        "enable-phones" => {
+            let body = EnablePhones { portal_group: Some(subject), ..EnablePhones::default() };
+            change(&visitor, "POST", "/api/v1/phones/enable", &body).await
+        }
+        "disable-phones" => {
+            change(&visitor, "POST", "/api/v1/phones/disable", &DisablePhones { portal_group: Some(subject) }).await
+        }
         "remove-role" => {
             change(&visitor, "POST", "/api/v1/groups/role", &GroupRole { group: subject, role: None }).await
         }

@@ -198,6 +198,10 @@ pub(super) fn acts(kind: &str, connector: &MachineView, back: &str) -> Vec<Act> 
                     "This cannot be undone, and terminates the connector's sessions. To let them finish, first stop \
                      its service. Its applications need another connector in the group."
                 }
+                "portal" => {
+                    "This cannot be undone. The portal's sessions are terminated, and it must be enrolled again. If \
+                     its group serves phones, every phone needs a new configuration."
+                }
                 "agent" => "This cannot be undone. The host is unmanaged until you enrol it again.",
                 _ => "This cannot be undone. The machine's sessions are terminated, and it must be enrolled again.",
             };

@@ -5,6 +5,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use selvedge_api::machines::{DeviceList, DeviceView};
+use selvedge_api::phones::PhoneView;
 use selvedge_api::posture::PostureView;
 use selvedge_broker_web::ask::{Ask, Refused};
 use selvedge_domain::Permission;
@@ -14,7 +15,7 @@ use selvedge_domain::words::some_of;
 use serde::Deserialize;
 
 use crate::act::Act;
-use crate::frame::{Frame, count, link, moment, plain, quoted, show, span, stopped};
+use crate::frame::{Frame, count, link, moment, plain, quoted, sentence, show, span, stopped};
 use crate::input::Query;
 use crate::listing::{self, Row, Search, Table};
 use crate::objects;
@@ -88,13 +89,16 @@ pub(super) async fn one(visitor: Visitor, Query(Which { id }): Query<Which>) -> 
     };
     let now_ms = visitor.ask.context.cluster.now_ms();
     let reported = |value: &Option<String>| value.as_deref().unwrap_or("Not reported").to_owned();
-    let details = vec![
-        ("System", reported(&device.system)),
-        ("Client version", reported(&device.client_version)),
-        ("Serial number", reported(&device.serial)),
-        ("Last seen", device.last_seen_ms.map_or_else(|| "Unknown".to_owned(), moment)),
-        ("Enrolled", moment(device.enrolled_ms)),
-    ];
+    let mut details = match &device.phone {
+        Some(phone) => phone_details(phone),
+        None => vec![
+            ("System", reported(&device.system)),
+            ("Client version", reported(&device.client_version)),
+            ("Serial number", reported(&device.serial)),
+        ],
+    };
+    details.push(("Last seen", device.last_seen_ms.map_or_else(|| "Unknown".to_owned(), moment)));
+    details.push(("Enrolled", moment(device.enrolled_ms)));
     let title = format!("{} is {}", device.name, status(&device).to_lowercase());
     let page = Page {
         frame: Frame::new(&visitor, PATH, title, format!("selvedge device show {}", quoted(&id))),
@@ -125,6 +129,17 @@ pub(super) fn acts(visitor: &Visitor, device: &DeviceView, back: &str) -> Vec<Ac
     acts
 }
 
+fn phone_details(phone: &PhoneView) -> Vec<(&'static str, String)> {
+    let details = [
+        ("Client", Some("WireGuard on a phone or tablet".to_owned())),
+        ("Portal group", phone.portal_group.clone()),
+        ("Problem", phone.problem().map(sentence)),
+        ("Missing networks", (!phone.missing_networks.is_empty()).then(|| phone.missing_networks.join(", "))),
+        ("Exported by", phone.made_by.clone()),
+    ];
+    details.into_iter().filter_map(|(label, value)| Some((label, value?))).collect()
+}
+
 fn posture_sections(view: PostureView, now_ms: u64) -> Vec<Section> {
     let failed = view.unsatisfied.into_iter().map(|it| (it.profile, plain(&it.lacks.join("; "))));
     let passed = view.satisfied.into_iter().map(|profile| (profile, "Passed".to_owned()));
@@ -150,10 +165,13 @@ async fn row(ask: &Ask, device: DeviceView) -> Result<Row, Refused> {
         false => format!("{} ago", span(now_ms.saturating_sub(at_ms))),
     });
     // Phones show only the name and this.
-    let status = format!("{}{}", status(&device), if lacking.is_empty() { "" } else { ", fails a posture check" });
+    let mut status = vec![status(&device)];
+    status.extend(device.phone_problem());
+    status.extend((!lacking.is_empty()).then_some("fails a posture check"));
+    let client = device.phone.is_some().then(|| "WireGuard".to_owned()).or(device.client_version);
     let mut cells = vec![device.name, device.user];
-    cells.extend([device.system, device.client_version, device.serial, last_seen].map(Option::unwrap_or_default));
-    cells.extend([satisfied, some_of(&lacking), status]);
+    cells.extend([device.system, client, device.serial, last_seen].map(Option::unwrap_or_default));
+    cells.extend([satisfied, some_of(&lacking), status.join(", ")]);
     Ok(Row { link: Some(link(DEVICE_PATH, &[("id", &device.id)])), cells, ..Row::default() })
 }
 

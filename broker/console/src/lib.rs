@@ -49,6 +49,7 @@ mod objects;
 mod outages;
 mod overview;
 mod people;
+mod phones;
 mod policies;
 mod receivers;
 mod recent;
@@ -124,6 +125,7 @@ fn routes() -> Vec<Route> {
         route("/console/people/invite/progress", get(invitations::progress)),
         route("/console/people/user", get(people::user)),
         route("/console/people/workload", get(people::workload)),
+        route(phones::PATH, get(phones::page)),
         route("/console/policies", get(policies::page)),
         route("/console/policies/apply", post(review::apply)),
         route("/console/policies/change", get(history::one)),

@@ -37,6 +37,7 @@ const GROUPS: &[(&str, &[Section])] = &[
         &[
             ("/console/applications", "Applications", Shown::Always),
             ("/console/browser-access", "Browser access", Shown::With(Table::PortalGroup)),
+            (crate::phones::PATH, "Phones", Shown::With(Table::PhoneAccess)),
             ("/console/policies", "Policies", Shown::Always),
             ("/console/discover", "Discover", Shown::Folded),
             ("/console/flows", "Flows", Shown::With(Table::Agent)),

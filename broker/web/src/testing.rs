@@ -50,6 +50,28 @@ impl Server {
         Self::of(SingleBroker::new().await, Console::default())
     }
 
+    /// The same, with cluster keys that seal secrets.
+    #[cfg(test)]
+    pub(crate) async fn with_secrets() -> Self {
+        use selvedge_broker_core::issuer::Seal;
+        use selvedge_broker_core::secrets::{SealingKey, Secrets};
+        use selvedge_domain::Asker;
+        use selvedge_domain::command::{Body, PutSealingKey};
+        use selvedge_domain::rows::SecretScope;
+
+        let dir = tempfile::tempdir().unwrap();
+        let key = SealingKey::load_or_make(dir.path(), &Seal::File(dir.path().join("seal.key"))).unwrap();
+        let mut broker = SingleBroker::new().await;
+        let publish = Body::PutSealingKey(PutSealingKey { public_key: key.public().to_vec() });
+        broker.cluster.propose(Asker::BROKER, publish, None).await.unwrap();
+        broker.secrets = Arc::new(Secrets::new(broker.cluster.node(), Some(key)));
+        for scope in [SecretScope::Brokers, SecretScope::Web] {
+            let key = broker.secrets.new_key(&broker.cluster.state(), scope).unwrap();
+            broker.cluster.propose(Asker::BROKER, Body::AddSecretKey(key), None).await.unwrap();
+        }
+        Self::of(broker, Console::default())
+    }
+
     pub fn of(broker: SingleBroker, console: Console) -> Self {
         let (cluster, secrets) = (broker.cluster.clone(), broker.secrets.clone());
         let log = audit::Log::new(broker.journal.clone(), tls::system_time());

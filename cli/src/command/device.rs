@@ -65,7 +65,12 @@ async fn list(user: Option<String>, as_json: bool, global: &Global) -> anyhow::R
     let row = |it: &DeviceView| {
         let last_seen = it.last_seen_ms.map(|ms| output::moment(ms / 1_000 * 1_000));
         let mut cells = output::cells![it.id, it.name, it.user, it.login, it.revoked, it.disabled, it.held];
-        cells.extend(output::cells![it.system, it.client_version, it.serial, last_seen]);
+        let client = match it.phone_problem() {
+            Some(problem) => Some(format!("WireGuard ({problem})")),
+            None if it.phone.is_some() => Some("WireGuard".to_owned()),
+            None => it.client_version.clone(),
+        };
+        cells.extend(output::cells![it.system, client, it.serial, last_seen]);
         cells
     };
     let headers = [

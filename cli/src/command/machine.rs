@@ -93,6 +93,9 @@ pub async fn remove(kind: Kind, id: String, client: Client) -> anyhow::Result<()
     let enforcing = if kind == Kind::Agent { enforcing_agent(&client, &id).await? } else { None };
     let body = Revoke { subject: format!("{noun}/{id}") };
     client.change::<IgnoredAny>(Method::POST, "/api/v1/revoke", &body, Wait::Committed).await?;
+    if kind == Kind::Portal {
+        super::phone::warn_about_new_key(&client).await;
+    }
     if let Some(AgentView { machine: MachineView { name, .. }, site, .. }) = enforcing {
         if enforcing_agent(&client, &id).await?.is_some() {
             super::warn(format_args!(
@@ -150,7 +153,7 @@ pub async fn delete<T: Named>(kind: Kind, mut args: Delete, global: &Global) -> 
         if row.is_active() {
             let body = Revoke { subject: format!("{noun}/{}", args.name) };
             client.change::<IgnoredAny>(Method::POST, "/api/v1/revoke", &body, Wait::Committed).await?;
-            revoke::warn_about_browser(kind, args.json);
+            revoke::warn_about_effects(&client, kind, args.json).await;
         }
     } else if !named.is_empty() && named.iter().all(|row| row.is_active()) {
         bail!("{noun} `{}` is not revoked: revoke it first, or add `--force` to do both", args.name);

@@ -50,6 +50,7 @@ pub mod made;
 pub mod member;
 mod object;
 pub mod organisation;
+pub mod phone;
 pub mod policy;
 mod policy_rules;
 pub mod portal;
@@ -187,6 +188,7 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::User(command) => user::run(command, &global).await,
         Command::Group(command) => group::run(command, &global).await,
         Command::Device(command) => device::run(command, &global).await,
+        Command::Phone(command) => phone::run(command, &global).await,
         Command::Channel(command) => channel::run(command, &global).await,
         Command::Receiver(command) => receiver::run(command, &global).await,
         Command::Session(command) => session::run(command, &global).await,

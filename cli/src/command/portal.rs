@@ -30,7 +30,7 @@ pub enum Command {
     Create(machine::Create),
     /// Delete a revoked portal; `--force` revokes it first
     Delete(machine::Delete),
-    /// Permanently revoke a portal, and close its sessions
+    /// Permanently revoke a portal, and close its sessions; phones of its group then need new configurations
     Revoke(Which),
     /// Enrol this machine as a portal of a portal group, without installing a service (see `selvedge join`)
     Enrol(Enrol),

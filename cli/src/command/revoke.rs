@@ -7,6 +7,7 @@ use selvedge_api::machines::Revoke;
 
 use super::identity::Which;
 use super::keys::Kind;
+use crate::api::Client;
 use crate::args::Global;
 use crate::output;
 
@@ -21,12 +22,16 @@ pub struct Args {
 
 pub async fn run(kind: Kind, which: Which, global: &Global) -> anyhow::Result<ExitCode> {
     let body = Revoke { subject: format!("{}/{}", kind.name(), which.name) };
-    let answer = super::client(global)?.change(Method::POST, "/api/v1/revoke", &body, which.wait).await?;
-    warn_about_browser(kind, which.json);
+    let client = super::client(global)?;
+    let answer = client.change(Method::POST, "/api/v1/revoke", &body, which.wait).await?;
+    warn_about_effects(&client, kind, which.json).await;
     super::changed(&answer, &format!("{} `{}` revoked", kind.name(), output::clean(&which.name)), which.json)
 }
 
-pub(super) fn warn_about_browser(kind: Kind, as_json: bool) {
+pub(super) async fn warn_about_effects(client: &Client, kind: Kind, as_json: bool) {
+    if kind == Kind::Portal {
+        super::phone::warn_about_new_key(client).await;
+    }
     if kind == Kind::Device && !as_json {
         super::warn(
             "note: a browser on that device stays signed in; if it is lost, also run `selvedge user sign-out USER`",

@@ -262,7 +262,7 @@ const CONDITIONS: &[Field] = &[
     optional(
         "client_type",
         "Client types",
-        Choices(&[("client", "Client"), ("browser", "Browser"), ("workload", "Workload")]),
+        Choices(&[("client", "Client"), ("browser", "Browser"), ("phone", "Phone"), ("workload", "Workload")]),
         "",
     ),
     optional("forwarded", "Forwarded traffic", Flag, "From a container, a virtual machine or another machine"),

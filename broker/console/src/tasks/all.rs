@@ -37,7 +37,41 @@ const fn machine(name: &'static str, title: &'static str, section: &'static str,
     }
 }
 
-pub(super) static ALL: [Task; 18] = [
+pub(super) static ALL: [Task; 19] = [
+    Task {
+        name: "phones",
+        title: "Set up phone access",
+        button: "Save and turn on",
+        section: crate::phones::PATH,
+        permission: Manage,
+        command: "selvedge phone enable --group GROUP --application NAME",
+        layout: &[section(
+            "",
+            &[
+                required("groups", "Groups", Names(Groups), "Their members can add phones. Policies still apply"),
+                optional(
+                    "applications",
+                    "Applications",
+                    Names(Objects(Kind::Segment)),
+                    "The portal's server can read phones' traffic to these, and act for any signed-in phone",
+                ),
+                optional("application_groups", "Application groups", Names(Objects(Kind::SegmentGroup)), ""),
+                optional("all_applications", "All applications", Flag, "Including future ones"),
+                optional(
+                    "portal_group",
+                    "Portal group",
+                    Name(Objects(Kind::PortalGroup)),
+                    "Default: the only one, or the portal on this server",
+                ),
+                optional(
+                    "endpoint",
+                    "Public address",
+                    Text,
+                    "Default: the portal's host name, with UDP port 51820. Existing phones keep the address that they have",
+                ),
+            ],
+        )],
+    },
     Task {
         name: "update",
         title: "Start an update",

@@ -11,6 +11,7 @@ use selvedge_api::agents::NewMode;
 use selvedge_api::end_dates::{EndDateSet, NEVER, NewEndDate};
 use selvedge_api::invitations::is_list;
 use selvedge_api::people::{GroupList, GroupRole, Invited, NewUser, Regrouped, UserGroups, UserRename, UserReset};
+use selvedge_api::phones::{EnablePhones, PhonesEnabled};
 use selvedge_api::updates::{NewRollout, UpdateSettings};
 use selvedge_broker_web::ask::Refused;
 use selvedge_domain::spec::Kind;
@@ -116,6 +117,12 @@ impl Request {
                 self.invitation(&user.user_name, self.post("users/add", &user).await?)
             }
             "publish" => return self.publish().await,
+            "phones" => {
+                let PhonesEnabled { url, mut notes, .. } =
+                    self.post("phones/enable", &self.parse::<EnablePhones>()?).await?;
+                notes.push(format!("users add a phone at {url}"));
+                ShownOnce { notes, ..ShownOnce::new(self.frame("Phone access is on"), Vec::new()) }
+            }
             "end-date" => return self.end_date().await,
             "rename" => {
                 self.post::<IgnoredAny>("users/rename", &self.parse::<UserRename>()?).await?;

@@ -53,15 +53,16 @@ pub(super) struct WhoseDevices {
 #[utoipa::path(get, path = "/api/v1/devices", tag = "identity", params(WhoseDevices),
     responses((status = 200, body = DeviceList), (status = 404, body = Problem)))]
 pub(super) async fn devices(
+    State(context): State<Arc<Context>>,
     Seen(state): Seen,
     Params(query): Params<WhoseDevices>,
 ) -> Result<Json<DeviceList>, Problem> {
-    let listing = tokio::task::spawn_blocking(move || list_devices(&state, query));
+    let listing = tokio::task::spawn_blocking(move || list_devices(&context, &state, query));
     listing.await.map_err(|error| Problem::internal(&error))?.map(Json)
 }
 
 /// Slow: may scan all devices.
-fn list_devices(state: &Applied, query: WhoseDevices) -> Result<DeviceList, Problem> {
+fn list_devices(context: &Context, state: &Applied, query: WhoseDevices) -> Result<DeviceList, Problem> {
     let WhoseDevices { user, name, find, id, limit } = query;
     let view = |device: Device| {
         let login = state.login_on(device.id()).filter(|_| !device.revoked);
@@ -69,6 +70,7 @@ fn list_devices(state: &Applied, query: WhoseDevices) -> Result<DeviceList, Prob
         let owner = device.user.and_then(|id| state.by_id::<User>(id));
         let details = state.device_details(device.id());
         DeviceView {
+            phone: super::phones::status::of_device(context, state, &device),
             system: details.system,
             client_version: details.client_version,
             serial: details.serial,

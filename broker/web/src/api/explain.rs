@@ -305,6 +305,10 @@ fn at_best(
             .ok_or_else(|| Problem::invalid("`browser` applies only to users"));
     }
     let mut each = on_each_device(context, state, principal)?;
+    // A user who has only a phone is asking about that phone.
+    if each.iter().any(|one| one.device.is_some()) {
+        each.retain(|one| one.device.is_some());
+    }
     let is_allowed = |one: &Circumstances| context.decider.decide(state, principal, endpoint, one).allowed;
     let login_ms = |one: &Circumstances| Some(state.login_on(one.device?)?.login_ms);
     let allowed = each.iter().enumerate().filter(|(_, one)| is_allowed(one));
@@ -469,7 +473,8 @@ pub(super) fn circumstances(
             Some(device.ok_or_else(|| Problem::not_found(format!("device `{id}` not found")))?)
         }
         (Principal::User(user), None) => {
-            let logins: Vec<_> = state.logins_of(user).into_iter().filter_map(|login| login.device).collect();
+            let mut logins: Vec<_> = state.logins_of(user).into_iter().filter_map(|login| login.device).collect();
+            logins.retain(|device| !is_phone(state, *device));
             <[Id; 1]>::try_from(logins).ok().map(|[device]| device)
         }
         _ => None,
@@ -488,7 +493,18 @@ pub(super) fn circumstances(
         Some(seen) => arriving_like(seen, circumstances),
         None => circumstances,
     };
-    Ok(if device.is_some() { circumstances.with_device(state, device) } else { circumstances })
+    Ok(match device {
+        Some(id) if is_phone(state, id) => {
+            let client_type = selvedge_domain::phone::CLIENT_TYPE.to_owned();
+            Circumstances { client_type, ..circumstances }.with_device(state, device).with_unreported()
+        }
+        Some(_) => circumstances.with_device(state, device),
+        None => circumstances,
+    })
+}
+
+pub(super) fn is_phone(state: &Applied, device: Id) -> bool {
+    state.by_id::<Device>(device).is_some_and(|device| device.phone.is_some())
 }
 
 /// `circumstances` for a caller who comes from where `seen` came, with the same program, to the same address.

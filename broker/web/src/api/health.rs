@@ -72,6 +72,7 @@ fn examine(context: &Context, of_others: Vec<Finding>) -> Health {
     let (of_web, note) = of_web_role(context, &state, &broker);
     findings.extend(of_web);
     notes.extend(note);
+    notes.extend(super::phones::status::notes(context, &state));
     notes.extend(crate::ca::health::root_key_note(context, &broker));
     findings.extend(of_others);
     Health { healthy: findings.is_empty(), broker, findings, notes }
@@ -121,6 +122,7 @@ pub(crate) fn of_cluster(context: &Context, state: &Applied, status: &Status) ->
     findings.extend(gateways(context, state));
     findings.extend(agents(context, state));
     findings.extend(portals(context, state));
+    findings.extend(super::phones::status::findings(context, state));
     findings.extend(certificates(state, &fleet, context.anchors.trust_domain(), status.now_ms));
     let builds = builds::examine(context, state, status);
     findings.extend(builds.findings);

@@ -43,6 +43,7 @@ pub(crate) mod network_health;
 mod objects;
 pub(crate) mod own_health;
 mod people;
+mod phones;
 mod portal_tokens;
 mod portals;
 mod posture;
@@ -174,6 +175,10 @@ pub(super) fn routes() -> Vec<Described> {
         entry(Read, routes!(ends::connectors)),
         entry(Read, routes!(gateways::list)),
         entry(Read, routes!(portals::list)),
+        entry(Read, routes!(phones::status::show)),
+        entry(Manage, routes!(phones::settings::enable)),
+        entry(Manage, routes!(phones::settings::disable)),
+        entry(Enrol, routes!(phones::profile::create)),
         entry(ListKeys, routes!(portal_tokens::list)),
         entry(Enrol, routes!(portal_tokens::create)),
         entry(Enrol, routes!(portal_tokens::revoke)),

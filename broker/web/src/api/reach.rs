@@ -17,7 +17,7 @@ use serde::Deserialize;
 use utoipa::IntoParams;
 
 use super::ROWS_MAX;
-use super::explain::{Asked, behind_portal, circumstances, endpoint, in_each_browser, of_program, principal};
+use super::explain::{Asked, behind_portal, circumstances, endpoint, in_each_browser, is_phone, of_program, principal};
 use crate::auth::Caller;
 use crate::input::Params;
 use crate::read::Seen;
@@ -73,8 +73,8 @@ pub(super) async fn who_can(
     task.await.map_err(|error| Problem::internal(&error))?
 }
 
-/// The circumstances of a principal on each device on which they are logged in; without one, on a device that satisfies
-/// every posture profile.
+/// The circumstances of a principal on each device on which they are logged in; if none of them has the client,
+/// also on one that does and satisfies every posture profile.
 pub(super) fn on_each_device(
     context: &Context,
     state: &Applied,
@@ -88,17 +88,19 @@ pub(super) fn on_each_device(
         }
     };
     let logins = state.logins_of(user).into_iter().filter(|login| state.user_in(login).is_some());
-    let devices: Vec<String> = logins.filter_map(|login| Some(login.device?.to_string())).collect();
-    if devices.is_empty() {
-        let posture = state.rows::<Posture>().map(|row| row.profile.name).collect();
-        return Ok(vec![Circumstances { posture, ..circumstances(context, state, principal, None)? }]);
+    let devices = Vec::from_iter(logins.filter_map(|login| login.device));
+    let mut each = Vec::new();
+    for device in &devices {
+        // The user can sign in again at any time.
+        let strongest = context.decider.indexes(state).policies.strongest_login();
+        let on_device = circumstances(context, state, principal, Some(&device.to_string()))?;
+        each.push(on_device.with_new_login().with_strength(strongest));
     }
-    // The user can sign in again at any time.
-    let strongest = context.decider.indexes(state).policies.strongest_login();
-    let on = |device: &String| {
-        Ok(circumstances(context, state, principal, Some(device))?.with_new_login().with_strength(strongest.clone()))
-    };
-    devices.iter().map(on).collect()
+    if devices.iter().all(|device| is_phone(state, *device)) {
+        let posture = state.rows::<Posture>().map(|row| row.profile.name).collect();
+        each.push(Circumstances { posture, ..circumstances(context, state, principal, None)? });
+    }
+    Ok(each)
 }
 
 /// The circumstances of an anonymous caller, or of a workload that has a token for this endpoint.

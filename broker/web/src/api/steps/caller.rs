@@ -1,15 +1,17 @@
 //! The steps before policy: the caller's sign-in or token, and their client, portal or gateway.
 
 use selvedge_api::explain::{AccessStep, StepKind};
+use selvedge_domain::name::Host;
+use selvedge_domain::phone::PhoneStatus;
 use selvedge_domain::policy::{Context as Circumstances, Principal};
 use selvedge_domain::rows::{Device, Login, Placement, Portal, WebApplication, Workload};
-use selvedge_domain::segment::Endpoint;
+use selvedge_domain::segment::{Endpoint, parse_network};
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::words::duration;
 use selvedge_domain::{Id, State};
 
 use crate::Context;
-use crate::api::{gateways, portals, some_of};
+use crate::api::{gateways, phones, portals, some_of};
 
 const NO_EDGE: &str = "not known to this broker, which does not have the role `edge`";
 
@@ -47,7 +49,7 @@ impl CallerSteps<'_> {
                 }
                 Some(device) => vec![
                     self.sign_in(&format!("on `{}`", device.name), |login| login.device == device.id),
-                    self.client("client", device.id()),
+                    self.device(&device),
                 ],
                 None => vec![self.sign_in("on any device", |_| false)],
             },
@@ -84,6 +86,30 @@ impl CallerSteps<'_> {
             Some(token) => AccessStep::ok(StepKind::Token, format!("portal token `{}` is valid", token.name)),
             None => AccessStep::failed(StepKind::Token, "the caller has no valid portal token for this application"),
         }
+    }
+
+    /// The client of a device, or the configuration and portals of a phone.
+    fn device(&self, device: &Device) -> AccessStep {
+        let Some(phone) = &device.phone else { return self.client("client", device.id()) };
+        let is_routed = match &self.endpoint.host {
+            Host::Address(address) => {
+                phone.networks.iter().filter_map(|text| parse_network(text)).any(|network| network.contains(address))
+            }
+            Host::Name(_) => true,
+        };
+        let outdated = match self.state.phone_status(device, self.circumstances.now_ms) {
+            PhoneStatus::NeedsConfiguration => Some("the phone's configuration has the portals' previous key"),
+            _ => (self.is_allowed && !is_routed).then_some("the phone's configuration has no route to this address"),
+        };
+        if let Some(why) = outdated {
+            return AccessStep::failed(StepKind::Client, why).with_next("ask the user to add the phone again");
+        }
+        if let Some(why) = phones::status::problem(self.context, self.state, phone.group) {
+            return AccessStep::failed(StepKind::Portal, why).with_next("see `selvedge phone status`");
+        }
+        let all =
+            self.state.portals_of(phone.group).into_iter().map(|row| (portals::is_up(self.context, &row), row.name));
+        self.machines(StepKind::Portal, "the phone's portal group", all.collect())
     }
 
     /// A client that is not connected is no failure: many run only for one command.
