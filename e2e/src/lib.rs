@@ -16,6 +16,7 @@ mod kafka;
 pub mod links;
 pub mod machines;
 pub mod network;
+pub mod phone;
 mod ports;
 mod process;
 mod runtime;

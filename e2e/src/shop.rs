@@ -3,14 +3,14 @@
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde_json::json;
 
-use crate::{DEADLINE, Deployment, binary, free_ports, text, wait_for};
+use crate::{DEADLINE, Deployment, binary, free_ports, http_get, text, wait, wait_for};
 
 /// A deployment with one application that the group `sales` may use, and the directory's token.
 pub struct Shop {
@@ -66,6 +66,27 @@ impl Shop {
         Self { deployment, token, app, ann, group }
     }
 
+    /// Lets users sign in at a real OpenID Connect provider, and also returns its address. `node` is the tool
+    /// `oidc-provider`, and `more` is added to the directory's settings. The deployment needs [`provider_env`].
+    pub fn with_provider(mut self, node: &Path, more: &str) -> (Self, SocketAddr) {
+        let [address] = free_ports();
+        let mut provider = Command::new(node);
+        provider.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/login/provider.js")).arg(address.port().to_string());
+        provider.args(self.deployment.brokers.iter().map(|one| format!("https://{}/login/callback", one.web)));
+        self.deployment.keep("provider", provider);
+        for user in self.deployment.json(&["user", "list", "--json"])["users"].as_array().expect("users") {
+            let name = user["user_name"].as_str().and_then(|name| name.split('@').next()).expect("a name");
+            let path = format!("/scim/v2/Users/{}", user["id"].as_str().expect("an ID"));
+            self.patch(0, &path, json!([{ "op": "replace", "path": "externalId", "value": format!("id-{name}") }]));
+        }
+        wait("the provider", || http_get(address, "/control/nothing").is_some());
+        let settings = format!(
+            "kind: Directory\nname: people\nissuer: http://{address}\nclient_id: selvedge\nclient_secret: {{env: OIDC_SECRET}}\n{more}"
+        );
+        wait("the cluster's first key", || self.deployment.apply(&settings).status.success());
+        (self, address)
+    }
+
     /// Applies the application's segment again, with more fields.
     pub fn set_segment(&self, more: &str) {
         let port = self.app.port();
@@ -119,6 +140,12 @@ impl Shop {
         let (status, answer) = self.deployment.http(number, "PATCH", path, &self.token, Some(body));
         assert!(status == 200 || status == 204, "{status} {answer}");
     }
+}
+
+/// Returns the environment variables for [`Shop::with_provider`].
+pub fn provider_env() -> Vec<(String, String)> {
+    let env = [("SELVEDGE_BROKER_LOGIN_PRIVATE_PROVIDERS", "true"), ("OIDC_SECRET", "a secret")];
+    env.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec()
 }
 
 /// Opens a session, sends a line and checks that it comes back in upper case.

@@ -23,6 +23,11 @@ impl Deployment {
 }
 
 impl BrowserScript {
+    /// Moves the browser to a machine of [`crate::sites`].
+    pub fn on(self, machine: &str) -> Self {
+        Self(crate::sites::inside(machine, &self.0))
+    }
+
     /// Runs the script, which must succeed. `answer` serves each of its `outside` requests, and returns one line.
     pub fn run(mut self, mut answer: impl FnMut(&str) -> String) {
         let mut script = Process::spawn(self.0.stdin(Stdio::piped()).stdout(Stdio::piped()));

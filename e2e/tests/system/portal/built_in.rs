@@ -5,7 +5,7 @@ use selvedge_e2e::{Deployment, binary, free_ports, text, wait};
 use super::{APP, Application, START, Visitor};
 
 /// Makes the broker's web port a shared one, and starts an idle portal behind it.
-fn attach(deployment: &mut Deployment) {
+pub fn attach(deployment: &mut Deployment) {
     let [socket, state, certificate, key, config, broker] =
         ["socket", "portal", "portal.crt", "portal.key", "portal.toml", "b1.toml"].map(|name| deployment.path(name));
     let own = rcgen::generate_simple_self_signed(["*.portal.test".to_owned()]).unwrap();

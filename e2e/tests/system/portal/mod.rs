@@ -4,7 +4,7 @@ mod acme;
 mod application;
 mod bad_input;
 mod browser;
-mod built_in;
+pub mod built_in;
 mod overload;
 mod programs;
 mod protocols;

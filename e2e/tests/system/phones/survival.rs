@@ -1,0 +1,42 @@
+//! A phone changes networks, and brokers and portals die.
+
+use selvedge_e2e::phone::start_portal;
+use selvedge_e2e::shop::{self, talk};
+use selvedge_e2e::sites::PUBLIC;
+use selvedge_e2e::{wait, wait_for};
+
+use super::{Office, address, assert_cut, echo};
+
+#[test]
+#[ignore = "interop"]
+fn sessions_survive_roaming_and_a_killed_broker_and_another_portal_knows_the_same_addresses() {
+    let Some(mut office) = Office::open(3, "") else { return };
+    wait("the connector at every broker", || office.deployment.attachments().len() == 3);
+    let phone = office.signed_in("ann", "pixel", 2);
+    let mut session = office.session(&phone);
+    let cached = session.peer_addr().unwrap();
+    let listed = wait_for("the session", || office.deployment.sessions().pop());
+    let call = office.call(&phone);
+    let deployment = &mut office.deployment;
+
+    phone.move_to(20);
+    talk(&mut session);
+    echo(&call, b"roamed");
+
+    let carrier = deployment.broker_of(&listed);
+    let carrier = deployment.brokers.iter().position(|broker| broker.name == carrier).unwrap();
+    deployment.kill_broker(carrier);
+    talk(&mut session);
+    echo(&call, b"another broker");
+    deployment.start_broker(carrier);
+
+    deployment.kill("portal");
+    start_portal(deployment, "second", "phones");
+    phone.within(|| shop::session(cached));
+    echo(&call, b"another portal");
+    assert_cut(session, "its portal");
+    assert_eq!(address(&phone, "shop.internal", cached.port()), cached);
+
+    (0..3).for_each(|number| deployment.kill_broker(number));
+    assert_eq!(phone.resolve("www.example"), PUBLIC.parse().ok());
+}
