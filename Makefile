@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo tour test test-system test-interop test-long test-packages test-compose test-kubernetes test-desktops test-clouds chaos fuzz docs dist verify fix bench bench-agent bench-audit bench-client bench-cluster bench-gateway bench-overload bench-policy bench-portal bench-scale bench-session
+.PHONY: help demo tour test test-system test-interop test-long test-packages test-compose test-kubernetes test-desktops test-clouds chaos fuzz docs dist verify fix bench bench-agent bench-audit bench-client bench-cluster bench-gateway bench-overload bench-phone bench-policy bench-portal bench-scale bench-session
 
 help: ## List these commands
 	@sed -n 's/^\([a-z-]*\): ## \(.*\)/\1|\2/p' $(MAKEFILE_LIST) | while IFS='|' read -r name text; do printf '  make %-15s %s\n' "$$name" "$$text"; done
@@ -104,6 +104,10 @@ bench-gateway: ## Measure a gateway against HAProxy as a transparent proxy; need
 bench-overload: ## Offer a broker three times its capacity; ARGS=--trace prints every second; needs root
 	@scripts/bootstrap
 	@scripts/bench bench-overload $(ARGS)
+
+bench-phone: ## Measure a portal's WireGuard entry against wireguard-go, and 5,000 idle phones; needs root
+	@scripts/bootstrap
+	@scripts/bench bench-phone
 
 bench-policy: ## Measure decisions with 1,000,000 users, and suggestions; ARGS="--roles DIR" measures only those
 	@scripts/bootstrap

@@ -32,6 +32,7 @@ pub mod health;
 pub mod invitations;
 pub mod machines;
 pub mod people;
+pub mod phones;
 pub mod portal_tokens;
 pub mod posture;
 pub mod problem;

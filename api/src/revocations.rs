@@ -34,7 +34,8 @@ impl SavedEvent {
 
     /// The group or application that it shows to be disabled.
     pub fn disabled_object(&self) -> Option<Id> {
-        let is_disabled = ["group.put", "segment.put"].contains(&self.event.as_str()) && self.row["disabled"] == true;
+        let is_disabled = ["group.put", "segment.put", "phone_access.put"].contains(&self.event.as_str())
+            && self.row["disabled"] == true;
         self.row["id"].as_str().filter(|_| is_disabled)?.parse().ok()
     }
 
@@ -142,8 +143,10 @@ impl SavedRecord {
 pub fn disabled_objects(line: &Value) -> Vec<Id> {
     let record = line.get("record").filter(|record| record.is_object()).unwrap_or(line);
     let changes = record["changes"].as_array().into_iter().flatten();
-    let disabled =
-        changes.filter(|it| (it["kind"] == "group" || it["kind"] == "Segment") && it["new"]["disabled"] == true);
+    let disabled = changes.filter(|it| {
+        (it["kind"] == "group" || it["kind"] == "Segment" || it["kind"] == "phone access")
+            && it["new"]["disabled"] == true
+    });
     disabled.filter_map(|change| change["id"].as_str()?.parse().ok()).collect()
 }
 

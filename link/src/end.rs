@@ -241,6 +241,7 @@ impl End {
                 feature::STAYS_ATTACHED,
                 feature::KEEPS_DIRECT,
                 feature::WEB_APPLICATIONS_3,
+                feature::PHONES,
                 feature::RESTS,
                 feature::AUTHORITIES,
             ]

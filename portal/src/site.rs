@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use selvedge_proto::branding::page_style;
-use selvedge_proto::control::{Branding, Challenge, PortalSettings, Position, WebApplication};
+use selvedge_proto::control::{Branding, Challenge, PhoneSettings, PortalSettings, Position, WebApplication};
 
 /// The start page and the applications of a portal group.
 pub(super) struct Site {
@@ -77,6 +77,11 @@ impl Site {
         std::iter::once(self.hostname())
             .filter(|name| !name.is_empty())
             .chain(self.by_hostname.keys().map(String::as_str))
+    }
+
+    /// `None` while phone access is off.
+    pub(super) fn phones(&self) -> Option<&PhoneSettings> {
+        self.settings.phones.as_ref()
     }
 
     /// The place in the log that these settings are from.

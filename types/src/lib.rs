@@ -8,6 +8,7 @@ pub mod log_filter;
 pub mod name;
 pub mod networks;
 pub mod open_path;
+pub mod phone;
 mod place;
 pub mod printable;
 mod release_version;

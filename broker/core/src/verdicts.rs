@@ -57,6 +57,10 @@ impl Verdicts {
         if indexes.policies.reads_group_names() || state.version() < 2 {
             return decide();
         }
+        // Nor are the phone settings.
+        if context.client_type == selvedge_domain::phone::CLIENT_TYPE {
+            return decide();
+        }
         // Most requests differ in these; the rest is compared.
         let key = self.hasher.hash_one((principal, endpoint, context.device, context.auth_time_ms));
         let rows = rows(state, principal, context);

@@ -94,7 +94,7 @@ fn with_json(mut command: Command) -> Command {
     let format = Arg::new("output")
         .short('o')
         .long("output")
-        .alias("format")
+        .aliases((!has_option(&command, "format")).then_some("format"))
         .value_name("FORMAT")
         .value_parser(["text", "table", "json"])
         .hide_possible_values(true)

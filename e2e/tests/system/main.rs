@@ -47,6 +47,7 @@ mod own_ca;
 mod page;
 mod paths;
 mod person;
+mod phones;
 mod portal;
 mod posture;
 mod private_dns;

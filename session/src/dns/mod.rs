@@ -41,7 +41,8 @@ pub struct Question<'a> {
     message: Message,
     /// In lower case, without the final dot.
     pub name: String,
-    kind: RecordType,
+    /// The type of record that it asks for.
+    pub kind: RecordType,
     is_stream: bool,
 }
 

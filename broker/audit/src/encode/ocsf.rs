@@ -240,9 +240,10 @@ fn access(kind: &str, reason: &str) -> (Code<'static>, Code<'static>, Control) {
         }
         ("session.close", _) => (RESET, FAILURE, ALLOWED),
         ("session.denied", "unavailable") => (FAIL, FAILURE, ERROR),
-        ("session.denied", "application_disabled" | "no_permit" | "forbidden" | "reauthenticate") => {
-            (REFUSE, FAILURE, UNAUTHORIZED)
-        }
+        (
+            "session.denied",
+            "application_disabled" | "not_for_phones" | "no_permit" | "forbidden" | "reauthenticate",
+        ) => (REFUSE, FAILURE, UNAUTHORIZED),
         _ => (REFUSE, FAILURE, BLOCKED),
     }
 }

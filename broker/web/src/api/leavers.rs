@@ -36,7 +36,11 @@ pub(super) async fn add(ask: &Ask, state: &State, name: &str, review: &mut Revie
     }
     for id in ids.into_iter().rev().take(NAMESAKES_MAX) {
         let user = state.by_id::<User>(id);
-        let created = state.made_by(id, None, state.time_ms()).into_iter().filter(|it| it.user.is_none()).count();
+        let created = state
+            .made_by(id, None, state.time_ms())
+            .into_iter()
+            .filter(|it| it.user.is_none() || it.kind == selvedge_domain::credential::CredentialKind::Phone)
+            .count();
         review.caveats.extend((created > 0).then(|| format!("Leaves out the use of credentials that they created, which still work ({created}): see `selvedge key list --made-by {id}`.")));
         let id = format!("user/{id}");
         let Recorded { uses, changes } = recorded(ask, id.clone(), review).await?;

@@ -76,7 +76,7 @@ pub(super) async fn revoke(
     Ok(changed.answer(StatusCode::OK, ChangedMaker { made: Some(made), changed: changed.info(&context) }))
 }
 
-/// Transfers the tokens, join tokens and join rules that an administrator created to the caller. This lifts the
+/// Transfers the tokens, join tokens, join rules and phone profiles that an administrator created to the caller. This lifts the
 /// restrictions on an offboarded administrator's credentials. Their secrets stay the same. Pending invitations and
 /// codes are revoked.
 #[utoipa::path(post, operation_id = "adopt_made", path = "/api/v1/made/adopt", tag = "access", request_body = MadeBy,
@@ -89,7 +89,10 @@ pub(super) async fn adopt(
 ) -> Result<Response, Problem> {
     let state = context.newest().await?;
     let maker = find(&state, &which.maker)?;
-    let automation = state.made_by(maker, None, context.cluster.now_ms()).into_iter().filter(|it| it.user.is_none());
+    let automation = state
+        .made_by(maker, None, context.cluster.now_ms())
+        .into_iter()
+        .filter(|it| it.user.is_none() || it.kind == CredentialKind::Phone);
     let made = MadeList { maker: maker.to_string(), credentials: automation.map(view).collect() };
     let changed =
         context.change(&caller, &wanted, "made.adopt", &which.maker, Body::AdoptMade(AdoptMade { maker })).await?;

@@ -299,7 +299,7 @@ fn list_affected(state: &State, suspects: &Suspects, report: &mut Report) {
     report.directories =
         state.rows::<Directory>().filter(|row| !row.token_sha256.is_empty()).map(|row| row.name).collect();
 
-    let replaced = [Table::Account, Table::Login, Table::WebCertificate].map(|table| table as u32);
+    let replaced = [Table::Account, Table::Login, Table::PhoneAccess, Table::WebCertificate].map(|table| table as u32);
     let secrets = state.rows::<Secret>().filter(|secret| !replaced.contains(&secret.table));
     let described =
         |secret: Secret| state.owner_of(&secret).map(|(kind, name)| format!("{kind} {name}: {}", secret.field));

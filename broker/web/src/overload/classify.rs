@@ -21,7 +21,8 @@ pub(crate) fn classify(method: &Method, uri: &Uri) -> Option<Work> {
         console(page, is_read)
     } else {
         // A sign-in that has begun may finish. A terminal's is shed by its handler, which can tell administrators from users.
-        (path == "/login/portal").then_some(Work::SignIn)
+        let is_for_phone = is_read && uri.query().is_none() && matches!(path, "/phone" | "/phone/sign-in");
+        (path == "/login/portal" || is_for_phone).then_some(Work::SignIn)
     }
 }
 

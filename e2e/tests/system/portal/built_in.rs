@@ -63,6 +63,24 @@ fn one_command_publishes_through_the_brokers_port_and_a_deleted_portal_stays_out
 
 #[test]
 #[ignore = "interop"]
+fn phone_access_is_turned_on_and_off_in_a_browser() {
+    let mut deployment = Deployment::start(binary(), 1);
+    attach(&mut deployment);
+    deployment.ok(&["user", "create", "ann", "--group", "sales"]);
+    deployment.ok(&["app", "create", "wiki.internal:80", "--name", "wiki", "--allow", "sales"]);
+    let profile = deployment.path("ann.mobileconfig");
+    let export = ["phone", "export", "--user", "ann", "--name", "tablet", "--out", text(&profile)];
+    assert!(!deployment.run(&export).status.success() && !profile.exists());
+    deployment.browser_script("phones.js", &[]).run(|_: &str| {
+        deployment.ok(&export);
+        String::new()
+    });
+    assert!(!deployment.run(&export).status.success(), "a profile is never overwritten");
+    assert!(std::fs::read_to_string(&profile).unwrap().contains("<string>[Interface]\nPrivateKey = "));
+}
+
+#[test]
+#[ignore = "interop"]
 fn a_web_application_is_published_with_one_form_in_a_browser() {
     let mut deployment = Deployment::start(binary(), 1);
     attach(&mut deployment);
