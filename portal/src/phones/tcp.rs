@@ -34,7 +34,7 @@ pub(super) fn receive(phone: &Arc<Phone>, flow: Flow, packet: &[u8], is_first: b
     if packet.len() > 2 * MTU {
         return;
     }
-    if let Some(connection) = phone.connections.lock().get(&flow) {
+    if let Some(connection) = phone.connections.lock().get(&flow).filter(|queue| !queue.is_closed()) {
         // If the queue is full, the phone sends the segment again.
         let _ = connection.try_send(packet.to_vec());
         return;
@@ -44,12 +44,14 @@ pub(super) fn receive(phone: &Arc<Phone>, flow: Flow, packet: &[u8], is_first: b
     let packet = packet.to_vec();
     if is_first && let Some(place) = limit.take(phone.serial) {
         let (sender, packets) = mpsc::channel(QUEUED_MAX);
+        // Ended connections are swept here too, because a task that panics cannot remove its own.
+        sweep(phone);
         phone.connections.lock().insert(flow, sender);
         phone.spawn(place, async move {
             if let Err(error) = serve(&owner, flow, packet, packets).await {
                 debug!(%error, "connection of a phone failed");
             }
-            owner.connections.lock().remove(&flow);
+            sweep(&owner);
         });
     } else if let Some(place) = phone.shared.replies.take(phone.serial) {
         phone.spawn(place, async move {
@@ -58,6 +60,10 @@ pub(super) fn receive(phone: &Arc<Phone>, flow: Flow, packet: &[u8], is_first: b
             }
         });
     }
+}
+
+fn sweep(phone: &Phone) {
+    phone.connections.lock().retain(|_, queue| !queue.is_closed());
 }
 
 /// Accepts the connection only once its session is open, so that a denial looks like a closed port.
