@@ -1,23 +1,17 @@
 //! The phone pages through the router. The tests play the identity provider and the portal.
 
-use std::sync::Arc;
-
 use axum::http::{HeaderMap, header};
 use axum::response::IntoResponse as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use selvedge_broker_core::issuer::Seal;
 use selvedge_broker_core::phones::{new_key, prove};
-use selvedge_broker_core::secrets::{SealingKey, Secrets};
-use selvedge_broker_core::testing::SingleBroker;
-use selvedge_domain::command::{LogOut, PutSealingKey, SetPhoneAccess};
+use selvedge_domain::command::{LogOut, SetPhoneAccess};
 use selvedge_domain::phone::FRESH_LOGIN_MS;
-use selvedge_domain::rows::{Device, Directory, PortalGroup, SecretScope};
+use selvedge_domain::rows::{Device, Directory, PortalGroup};
 use selvedge_domain::{Asker, Body, Id};
 use selvedge_types::phone::Configuration;
 use serde_json::json;
 
-use crate::Console;
 use crate::login::browser::proceed;
 use crate::login::sealed::from_text;
 use crate::login::{ForPolicies, Strength, Verified};
@@ -31,7 +25,7 @@ struct Fixture {
 
 impl Fixture {
     async fn new() -> Self {
-        let server = server_with_secrets().await;
+        let server = Server::with_secrets().await;
         let scim = server.directory("corp").await;
         let mut members = Vec::new();
         for name in ["ann", "bob", "eve"] {
@@ -123,21 +117,6 @@ impl Fixture {
     async fn account_cookie(&self, user: &str) -> String {
         cookie_of(&self.sign_in(&self.get("/account", "").await, user, "", 0).await)
     }
-}
-
-async fn server_with_secrets() -> Server {
-    let dir = tempfile::tempdir().unwrap();
-    let key = SealingKey::load_or_make(dir.path(), &Seal::File(dir.path().join("seal.key"))).unwrap();
-    let publish = Body::PutSealingKey(PutSealingKey { public_key: key.public().to_vec() });
-    let mut broker = SingleBroker::new().await;
-    broker.secrets = Arc::new(Secrets::new(broker.cluster.node(), Some(key)));
-    let server = Server::of(broker, Console::default());
-    as_broker(&server, publish).await;
-    for scope in [SecretScope::Brokers, SecretScope::Web] {
-        let key = server.context.secrets.new_key(&server.context.cluster.state(), scope).unwrap();
-        as_broker(&server, Body::AddSecretKey(key)).await;
-    }
-    server
 }
 
 async fn as_broker(server: &Server, body: Body) {
