@@ -4,6 +4,7 @@
 
 use selvedge_domain::audit::lost;
 use selvedge_domain::end_date::{self, Saved};
+use selvedge_domain::phone::Restriction;
 use selvedge_domain::rows::EnrolKind;
 use selvedge_domain::{Id, State};
 use serde::Deserialize;
@@ -27,6 +28,12 @@ impl SavedEvent {
         id.map_or_else(Vec::new, |id| end_date::in_fields(state, id, &self.row))
     }
 
+    /// How it restricts the phone access of an earlier state.
+    pub fn phone_restrictions(&self, state: &State) -> Vec<Restriction> {
+        let group = Id::deserialize(&self.row["id"]).ok().filter(|_| self.event == "phone_access.put");
+        group.map_or_else(Vec::new, |group| Restriction::in_fields(state, group, &self.row))
+    }
+
     /// Describes what an administrator has to repeat after restoring an earlier state.
     pub fn lost(&self, state: &State) -> Vec<String> {
         lost::of_event(state, &self.event, &self.row)
@@ -34,8 +41,7 @@ impl SavedEvent {
 
     /// The group or application that it shows to be disabled.
     pub fn disabled_object(&self) -> Option<Id> {
-        let is_disabled = ["group.put", "segment.put", "phone_access.put"].contains(&self.event.as_str())
-            && self.row["disabled"] == true;
+        let is_disabled = ["group.put", "segment.put"].contains(&self.event.as_str()) && self.row["disabled"] == true;
         self.row["id"].as_str().filter(|_| is_disabled)?.parse().ok()
     }
 
@@ -143,10 +149,8 @@ impl SavedRecord {
 pub fn disabled_objects(line: &Value) -> Vec<Id> {
     let record = line.get("record").filter(|record| record.is_object()).unwrap_or(line);
     let changes = record["changes"].as_array().into_iter().flatten();
-    let disabled = changes.filter(|it| {
-        (it["kind"] == "group" || it["kind"] == "Segment" || it["kind"] == "phone access")
-            && it["new"]["disabled"] == true
-    });
+    let disabled =
+        changes.filter(|it| (it["kind"] == "group" || it["kind"] == "Segment") && it["new"]["disabled"] == true);
     disabled.filter_map(|change| change["id"].as_str()?.parse().ok()).collect()
 }
 
@@ -172,6 +176,12 @@ impl SavedChange {
     /// The end dates in which it differs from an earlier state.
     pub fn end_dates(&self, state: &State) -> Vec<Saved> {
         let of = |it: &ChangedObject| Some(end_date::in_fields(state, it.id.as_ref()?.parse().ok()?, &it.new));
+        self.changes.iter().filter_map(of).flatten().collect()
+    }
+
+    /// How it restricts the phone access of an earlier state.
+    pub fn phone_restrictions(&self, state: &State) -> Vec<Restriction> {
+        let of = |it: &ChangedObject| Some(Restriction::in_fields(state, it.id.as_ref()?.parse().ok()?, &it.new));
         self.changes.iter().filter_map(of).flatten().collect()
     }
 

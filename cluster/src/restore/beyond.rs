@@ -6,7 +6,7 @@ use std::path::Path;
 use selvedge_domain::audit::lost;
 use selvedge_domain::command::{Disabled, Subject};
 use selvedge_domain::decide::Beyond;
-use selvedge_domain::rows::{Account, Certificate, Device, EnrolKind, Group, PhoneAccess, User};
+use selvedge_domain::rows::{Account, Certificate, Device, EnrolKind, Group, User};
 use selvedge_domain::state::Table;
 use selvedge_domain::{Id, State};
 use selvedge_storage::inspect;
@@ -67,11 +67,7 @@ fn between(earlier: &State, later: &State) -> Beyond {
         let known = earlier.disabled_in(table);
         beyond.disabled_objects.extend(later.disabled_in(table).into_iter().filter(|id| !known.contains(id)));
     }
-    for old in earlier.rows::<PhoneAccess>().filter(|old| old.enabled) {
-        if later.phone_access(old.group).is_none_or(|new| !new.enabled) {
-            beyond.disabled_objects.push(old.group);
-        }
-    }
+    beyond.phones = selvedge_domain::phone::Restriction::between(earlier, later);
     beyond.left = left.into_iter().collect();
     beyond.end_dates = selvedge_domain::end_date::between(earlier, later);
     beyond.lost = lost::between(earlier, later).into_iter().map(|text| (later.position(), text)).collect();

@@ -279,7 +279,7 @@ pub enum Body {
     /// Takes the next step in a group's rollout.
     #[prost(message, tag = "161")]
     AdvanceUpdate(AdvanceUpdate),
-    /// Replaces the phone settings of a portal group, and keeps its WireGuard key.
+    /// Replaces the phone settings of a portal group.
     #[prost(message, tag = "170")]
     SetPhoneAccess(SetPhoneAccess),
     /// Stores a WireGuard key for a portal group that has none.

@@ -27,6 +27,9 @@ pub struct SetPhoneAccess {
     /// Segment groups that are open to phones.
     #[prost(message, repeated, tag = "7")]
     pub application_groups: Vec<Id>,
+    /// Discards the WireGuard key, so that every phone needs a new configuration.
+    #[prost(bool, tag = "8")]
+    pub replace_key: bool,
 }
 
 /// See [`Body::SetPhoneKey`](super::Body::SetPhoneKey).

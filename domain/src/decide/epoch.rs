@@ -9,8 +9,8 @@ use crate::event::{EpochBegan, Event, MembersChanged};
 use crate::id::Id;
 use crate::permission::Permission;
 use crate::rows::{
-    AdminRole, Availability, Broker, Certificate, Client, Directory, EnrolKey, Group, Idempotency, LostIds, Row as _,
-    Token, User,
+    AdminRole, Availability, Broker, Certificate, Client, Directory, EnrolKey, Group, Idempotency, LostIds, Portal,
+    Row as _, Token, User,
 };
 use crate::state::{IndexKey, Table};
 
@@ -46,8 +46,10 @@ pub struct Beyond {
     pub disabled: Vec<Id>,
     /// Users and devices that an administrator disabled.
     pub barred: Vec<Disabled>,
-    /// Groups and applications that an administrator disabled, and portal groups whose phone access was turned off.
+    /// Groups and applications that an administrator disabled.
     pub disabled_objects: Vec<Id>,
+    /// Phone access that was narrowed, or whose key was replaced.
+    pub phones: Vec<crate::phone::Restriction>,
     /// Local users whose passkey or password was reset.
     pub reset: Vec<Id>,
     /// Groups, each with the users who left it.
@@ -175,8 +177,13 @@ fn apply_beyond(draft: &mut Draft, beyond: &Beyond) {
             readmission::mark_known(draft, id);
         }
         // This skips brokers, which are all removed anyway.
-        if draft.state.enrolled(*subject).is_some_and(|enrolled| !enrolled.revoked) {
-            // Cannot fail: the subject exists.
+        let Some(old) = draft.state.enrolled(*subject).filter(|enrolled| !enrolled.revoked) else { continue };
+        let portal = draft.state.by_id::<Portal>(old.id);
+        // Neither can fail: the subject exists.
+        if portal.is_some_and(|portal| draft.state.ephemeral(&portal.key_sha256).is_some()) {
+            // It may only have stopped. If it was revoked, `phones` says that the key was replaced.
+            let _ = access::update(draft, Enrolled { revoked: true, generation: old.generation + 1, ..old });
+        } else {
             let _ = access::void(draft, *subject);
         }
     }
@@ -221,7 +228,7 @@ fn apply_beyond(draft: &mut Draft, beyond: &Beyond) {
     } else {
         super::end_date::disable_dated(draft, &beyond.end_dates);
     }
-    super::phone::restore(draft, beyond);
+    super::phone::restore(draft, &beyond.phones);
     super::disabling::repeat(draft, &beyond.disabled_objects);
     for certificate in &beyond.certificates {
         if draft.state.row::<Certificate>(certificate.serial.as_bytes()).is_none() {

@@ -5,10 +5,10 @@
 use std::net::SocketAddr;
 
 use super::login::denied;
-use super::{Beyond, Draft, check_device_name, enrol, invalid, maker, not_found, secret};
-use crate::command::{AddPhone, NewPhone, SealedField, SetPhoneAccess, SetPhoneKey, Subject};
+use super::{Draft, check_device_name, enrol, invalid, maker, not_found, secret};
+use crate::command::{AddPhone, NewPhone, SealedField, SetPhoneAccess, SetPhoneKey};
 use crate::name::Host;
-use crate::phone::{FRESH_LOGIN_MS, PHONES_MAX, PRIVATE_KEY, PhoneStatus};
+use crate::phone::{FRESH_LOGIN_MS, PHONES_MAX, PRIVATE_KEY, PhoneStatus, Restriction};
 use crate::rows::{Device, Maker, Phone, PhoneAccess, PortalGroup, SecretScope, User};
 use crate::segment::parse_network;
 use crate::state::Table;
@@ -61,7 +61,7 @@ pub(super) fn set_access(draft: &mut Draft, set: &SetPhoneAccess) -> Result<(), 
             &set.application_groups,
             &old.application_groups,
         )?,
-        public_key: old.public_key.clone(),
+        public_key: if set.replace_key { Vec::new() } else { old.public_key.clone() },
     };
     if row != old {
         draft.emit(Event::PhoneAccessPut(row));
@@ -121,14 +121,15 @@ pub(super) fn discard_lost_keys(draft: &mut Draft) {
 }
 
 /// Repeats the restrictions that are newer than a restored state.
-pub(super) fn restore(draft: &mut Draft, beyond: &Beyond) {
-    // The state does not say which group a later portal belonged to.
-    if beyond.revoked.iter().any(|it| matches!(it, Subject::Portal(_)) && draft.state.enrolled(*it).is_none()) {
-        discard_all_keys(draft);
-    }
-    for group in &beyond.disabled_objects {
-        if let Some(row) = draft.state.phone_access(*group).filter(|row| row.enabled) {
-            draft.emit(Event::PhoneAccessPut(PhoneAccess { enabled: false, ..row }));
+pub(super) fn restore(draft: &mut Draft, restrictions: &[Restriction]) {
+    for restriction in restrictions {
+        match *restriction {
+            Restriction::KeyReplaced(group) => discard_key(draft, group),
+            Restriction::Narrowed(group) => {
+                if let Some(row) = draft.state.phone_access(group).filter(|row| row.enabled) {
+                    draft.emit(Event::PhoneAccessPut(PhoneAccess { enabled: false, ..row }));
+                }
+            }
         }
     }
 }

@@ -3,14 +3,14 @@
 use super::{BeginEpoch, Beyond};
 use crate::command::*;
 use crate::name::Host;
-use crate::phone::{FRESH_LOGIN_MS, PHONES_MAX, PRIVATE_KEY, PhoneStatus};
+use crate::phone::{FRESH_LOGIN_MS, PHONES_MAX, PRIVATE_KEY, PhoneStatus, Restriction};
 use crate::policy::{self, Context, Inputs, PolicyIndex, Principal, Request};
-use crate::rows::{Device, EnrolKind, Transport};
+use crate::rows::{ClaimValues, Device, EnrolKind, Proof, Transport};
 use crate::segment::{Endpoint, SegmentIndex};
 use crate::spec::{Key, Kind};
 use crate::state::{IndexKey, Table};
 use crate::testing::{self, Replica, apply, objects};
-use crate::{Changes, Id};
+use crate::{Changes, audit};
 
 const CONFIGURATION: &str = "{kind: Directory, name: demo, issuer: 'https://idp.test', client_id: us, attribute: userName, domains: [demo.test]}
 ---
@@ -27,6 +27,9 @@ const CONFIGURATION: &str = "{kind: Directory, name: demo, issuer: 'https://idp.
 {kind: Segment, name: lab, networks: [10.1.0.0/24], tcp: ['443'], connector_groups: [g], groups: [open]}
 ---
 {kind: Policy, name: staff, allow: {users: [ann], segments: [wide, hr]}}";
+
+const JOIN_RULE: &str =
+    "{kind: JoinRule, name: r, issuer: 'https://ci.test', audience: us, claims: {sub: job}, portal_group: apps}";
 
 /// A cluster in which `ann` is signed in on the phone with key 1.
 struct Company {
@@ -207,9 +210,7 @@ fn the_key_goes_with_a_join_rule_for_portals_and_with_their_group() {
         Body::Apply(Apply { deletes: vec![Key { kind, name: name.to_owned() }.into()], ..Apply::default() })
     };
     let mut company = Company::new();
-    let rule =
-        "{kind: JoinRule, name: r, issuer: 'https://ci.test', audience: us, claims: {sub: job}, portal_group: apps}";
-    company.admin(apply(objects(rule)));
+    company.admin(apply(objects(JOIN_RULE)));
     company.admin(delete(Kind::JoinRule, "r"));
     assert_eq!(company.status(), PhoneStatus::NeedsConfiguration);
 
@@ -220,18 +221,49 @@ fn the_key_goes_with_a_join_rule_for_portals_and_with_their_group() {
 }
 
 #[test]
-fn a_restore_keeps_phones_unless_it_knows_of_a_restriction() {
-    let group = Company::new().access.group;
-    let later_portal = Subject::Portal(Id::new(1, 9_999));
-    for (beyond, expected) in [
-        (Beyond::default(), PhoneStatus::SignedOut),
-        (Beyond { disabled_objects: vec![group], ..Beyond::default() }, PhoneStatus::Refused),
-        (Beyond { revoked: vec![later_portal], ..Beyond::default() }, PhoneStatus::NeedsConfiguration),
+fn a_restore_repeats_the_restrictions_in_a_later_state_or_record() {
+    let Company { replica, access } = Company::new();
+    let hr = Vec::from_iter(replica.state.find_id(Table::Segment, &IndexKey::name("hr")));
+    let unlisted = SetPhoneAccess { application_groups: Vec::new(), ..access.clone() };
+    for (change, expected) in [
+        (SetPhoneAccess { all_applications: true, ..unlisted.clone() }, PhoneStatus::SignedOut),
+        (SetPhoneAccess { applications: hr.clone(), ..access.clone() }, PhoneStatus::SignedOut),
+        (SetPhoneAccess { applications: hr, ..unlisted }, PhoneStatus::Refused),
+        (SetPhoneAccess { enabled: false, ..access.clone() }, PhoneStatus::Refused),
+        (SetPhoneAccess { replace_key: true, ..access.clone() }, PhoneStatus::NeedsConfiguration),
     ] {
         let mut company = Company::new();
-        company.restore(&testing::SEALING_KEY, beyond);
+        company.replica.changes = Changes::default();
+        company.admin(Body::SetPhoneAccess(change));
+        let later = std::mem::replace(&mut company.replica.state, replica.state.clone());
+        let phones = Restriction::between(&replica.state, &later);
+        let recorded = audit::changes(None, &later, &company.replica.changes.events).remove(0);
+        assert_eq!(Restriction::in_fields(&replica.state, access.group, &recorded.new.into()), phones);
+        company.restore(&testing::SEALING_KEY, Beyond { phones, ..Beyond::default() });
         assert_eq!(company.status(), expected);
     }
+}
+
+#[test]
+fn an_ephemeral_portal_that_leaves_or_expires_does_not_replace_the_key() {
+    let mut company = Company::new();
+    company.admin(apply(objects(JOIN_RULE)));
+    let rule = company.replica.state.find_id(Table::JoinRule, &IndexKey::name("r")).unwrap();
+    let claims = [("sub".to_owned(), ClaimValues { values: vec!["job".into()] })].into();
+    let proof = Proof { issuer: "https://ci.test".into(), audience: "us".into(), key: String::new(), claims };
+    let ids = [1, 2, 3].map(|key| {
+        let join =
+            Join { rule, proof: proof.clone(), key_sha256: vec![key; 32], name: "pod".into(), ..Join::default() };
+        company.replica.done(Actor::BROKER, Body::Join(join))[0]
+    });
+    company.replica.done(Actor::BROKER, Body::Leave(Leave { id: ids[0] }));
+    company.replica.now_ms += 30 * 86_400_000;
+    company.replica.done(Actor::BROKER, Body::RemoveEnded(RemoveEnded { ids: vec![ids[1]] }));
+    let revoked = Vec::from_iter(company.replica.state.all_enrolled(EnrolKind::Portal).map(|row| row.subject));
+    assert_eq!(revoked.len(), 1);
+    // To a restore, a portal that has left since looks revoked.
+    company.restore(&testing::SEALING_KEY, Beyond { revoked, ..Beyond::default() });
+    assert_eq!(company.status(), PhoneStatus::SignedOut);
 }
 
 #[test]

@@ -100,9 +100,9 @@ fn delete_rows<R: Row>(draft: &mut Draft, is_selected: impl Fn(&R) -> bool) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{AddSecretKey, BrokerKey, CaStep, CertificateIssued, ChangeCa, RewindTime};
+    use crate::command::{AddSecretKey, BrokerKey, CaStep, CertificateIssued, ChangeCa, RewindTime, SetPhoneAccess};
     use crate::credential::CredentialKind;
-    use crate::rows::{CaAuthority, EnrolKind, KeyShare, Passkey, SecretScope};
+    use crate::rows::{CaAuthority, EnrolKind, KeyShare, Passkey, Secret, SecretScope};
     use crate::testing::{self, NODE, Replica};
     use crate::theft::Review;
     use crate::{Actor, Body, Envelope, Id, RowChange, State};
@@ -168,7 +168,11 @@ mod tests {
             knock_secret: vec![3; 32],
             sealing_key: vec![2; 32],
             secret_keys: SecretScope::ALL
-                .map(|scope| AddSecretKey { scope: scope as i32, number: 1, shares: shares() })
+                .map(|scope| AddSecretKey {
+                    scope: scope as i32,
+                    number: replica.state.newest_key(scope as i32).map_or(1, |key| key.number + 1),
+                    shares: shares(),
+                })
                 .into(),
             owner_sha256: vec![40; 32],
             kept_sha256: suspects.kept_sha256(&replica.state),
@@ -191,6 +195,21 @@ mod tests {
         assert_eq!(Vec::from_iter(left.map(|credential| credential.id)), made);
         assert_ne!(replica.state.cluster().unwrap().knock_secret, testing::KNOCK_SECRET);
         assert_eq!(replica.refused(Actor::BROKER, body), RejectedCode::Conflict);
+    }
+
+    #[test]
+    fn the_key_for_phones_is_discarded() {
+        let (mut replica, _) = robbed();
+        let portals = testing::objects("{kind: PortalGroup, name: apps, hostname: apps.example.com}");
+        let group = replica.done(replica.owner(), testing::apply(portals))[0];
+        let access = SetPhoneAccess { group, endpoint: "apps.example.com:51820".into(), ..SetPhoneAccess::default() };
+        replica.done(replica.owner(), Body::SetPhoneAccess(access));
+        for body in testing::first_cluster_key().into_iter().chain([testing::phone_key(group, [1; 32])]) {
+            replica.done(Actor::BROKER, body);
+        }
+        replica.done(Actor::BROKER, rotation(&replica, Vec::new()));
+        assert!(replica.state.phone_access(group).unwrap().public_key.is_empty());
+        assert_eq!(replica.state.rows::<Secret>().count(), 0);
     }
 
     #[test]

@@ -33,6 +33,7 @@ pub(super) fn merge(path: &Path, state: &State, beyond: &mut Beyond) -> Result<(
         beyond.reset.extend(found.reset);
         beyond.left.extend(found.left);
         beyond.end_dates.extend(found.end_dates);
+        beyond.phones.extend(found.phones);
         beyond.lost.extend(found.lost);
         beyond.certificates.extend(found.certificates);
         return Ok(());
@@ -75,6 +76,7 @@ fn take(line: &Value, state: &State, beyond: &mut Beyond) -> serde_json::Result<
             beyond.lost.extend(event.lost(state).into_iter().map(|text| (event.id, text)));
             beyond.disabled_objects.extend(event.disabled_object());
             beyond.end_dates.extend(event.end_dates(state));
+            beyond.phones.extend(event.phone_restrictions(state));
             if let Some(row) = event.row()? {
                 take_row(row, state, beyond);
             }
@@ -142,6 +144,7 @@ fn take_row(row: SavedRow, state: &State, beyond: &mut Beyond) {
 fn take_change(change: &SavedChange, state: &State, beyond: &mut Beyond) {
     beyond.left.extend(change.removed_members().map(|(group, user)| (group, vec![user])));
     beyond.end_dates.extend(change.end_dates(state));
+    beyond.phones.extend(change.phone_restrictions(state));
     let by_directory = change.actor.as_ref().is_some_and(|actor| actor.starts_with("directory/"));
     match (change.action.as_str(), change.target.split_once('/')) {
         ("revoke", Some((kind, which))) => {

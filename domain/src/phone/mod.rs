@@ -2,7 +2,10 @@
 //!
 //! **Invariant:** a phone has no certificate, and acts only as the user whom it was enrolled for.
 
+mod restriction;
+
 use ipnet::IpNet;
+pub use restriction::Restriction;
 
 use crate::policy::{PolicyIndex, Principal, might_be_reached};
 use crate::rows::{Device, Login, Phone, PhoneAccess, Segment, User};
