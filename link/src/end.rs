@@ -323,15 +323,20 @@ impl End {
     }
 
     /// Takes over a portal's settings, unless another broker has sent newer ones. `authority` certified the sender.
-    pub(crate) fn take_portal_settings(&self, settings: PortalSettings, authority: u64) {
+    pub(crate) fn take_portal_settings(&self, mut settings: PortalSettings, authority: u64) {
         let age = |settings: &PortalSettings| settings.position.map(|position| (position.epoch, position.seq));
         self.portal_settings.send_if_modified(|known| {
-            let is_newer =
-                !self.is_compromised(authority) && known.as_ref().is_none_or(|known| age(known) <= age(&settings));
-            if is_newer {
-                *known = Some(settings);
+            if self.is_compromised(authority) {
+                return false;
             }
-            is_newer
+            if let Some(newer) = known.as_mut().filter(|known| age(known) > age(&settings)) {
+                return newer.fill_phone_key(&settings);
+            }
+            if let Some(older) = known.as_ref() {
+                settings.fill_phone_key(older);
+            }
+            *known = Some(settings);
+            true
         });
     }
 

@@ -8,7 +8,7 @@ use aws_lc_rs::agreement::{PrivateKey, X25519};
 use bytes::Bytes;
 use zeroize::Zeroizing;
 
-use crate::control::PhoneSettings;
+use crate::control::{PhoneSettings, PortalSettings};
 
 /// Neither an encoded message nor a program's credential begins with this byte.
 const MARK: u8 = 1;
@@ -47,6 +47,18 @@ impl KeyPair {
         let public = PrivateKey::from_private_key(&X25519, &private[..]).ok()?.compute_public_key().ok()?;
         let public: &[u8] = public.as_ref();
         Some(Self { private, public: public.try_into().ok()? })
+    }
+}
+
+impl PortalSettings {
+    /// Copies a missing WireGuard private key from settings with the same public key. Returns true if it did.
+    pub fn fill_phone_key(&mut self, other: &Self) -> bool {
+        let Some((own, other)) = self.phones.as_mut().zip(other.phones.as_ref()) else { return false };
+        let fits = own.private_key.is_empty() && !other.private_key.is_empty() && own.public_key == other.public_key;
+        if fits {
+            own.private_key.clone_from(&other.private_key);
+        }
+        fits
     }
 }
 

@@ -60,6 +60,29 @@ async fn a_machine_renews_to_acknowledge_and_again_under_the_successor_even_acro
 }
 
 #[tokio::test]
+async fn a_portal_keeps_its_phone_key_until_that_is_replaced_even_if_a_broker_lacks_it() {
+    use selvedge_proto::control::PhoneSettings;
+
+    let (_cluster, end, _dir) = enrolled();
+    let key_after = |seq: u64, public_key: &str, private_key: &str| {
+        let phones = PhoneSettings {
+            public_key: public_key.into(),
+            private_key: private_key.into(),
+            ..PhoneSettings::default()
+        };
+        let position = Some(Position { epoch: 1, seq });
+        end.take_portal_settings(PortalSettings { position, phones: Some(phones), ..PortalSettings::default() }, 0);
+        let known = end.portal_settings.borrow().clone();
+        String::from_utf8(known.unwrap().phones.unwrap().private_key).unwrap()
+    };
+    assert_eq!(key_after(2, "first", ""), "");
+    assert_eq!(key_after(1, "first", "secret"), "secret", "from a broker that lags");
+    assert_eq!(key_after(3, "first", ""), "secret");
+    assert_eq!(key_after(4, "second", ""), "");
+    assert_eq!(key_after(3, "first", "secret"), "");
+}
+
+#[tokio::test]
 async fn what_a_thief_has_signed_cannot_lock_a_machine_out_after_the_emergency() {
     let (stolen, mut end, _dir) = enrolled();
     let far = Some(Position { epoch: u32::MAX, seq: u64::MAX });

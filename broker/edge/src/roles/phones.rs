@@ -5,13 +5,14 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::time::{Duration, Instant};
 
-use selvedge_broker_core::{phones, secrets};
+use selvedge_broker_core::phones;
 use selvedge_domain::State;
 use selvedge_domain::phone::PhoneStatus;
 use selvedge_domain::policy::Principal;
-use selvedge_domain::rows::{Device, Directory, Portal, Sighting, User};
-use selvedge_proto::control::{PhoneInfo, PhoneSettings, Visit, VisitPurpose};
+use selvedge_domain::rows::{Device, Directory, Portal, Sighting, Transport, User};
+use selvedge_proto::control::{Open, PhoneInfo, PhoneSettings, Visit, VisitPurpose};
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::Kind;
 use selvedge_proto::phone::key_of;
@@ -19,7 +20,11 @@ use selvedge_proto::phone::key_of;
 use crate::Edge;
 use crate::caller::standing::{self, Caller, Login};
 use crate::registry::ends::End;
+use crate::session::opens::{self, Denial};
+use crate::verdict::judge::Refusal;
 
+/// Minimum interval between records of one phone's refused handshakes. The app retries every few seconds, for ever.
+pub(crate) const REFUSAL_RECORD_INTERVAL: Duration = Duration::from_secs(3_600);
 /// A nonce is a SHA-256 hash in hexadecimal.
 const NONCE_CHARS: usize = 64;
 
@@ -50,17 +55,21 @@ impl Edge {
 }
 
 /// Describes a phone that may have a tunnel. That includes a signed-out one, which signs in through it.
-pub(super) fn describe(edge: &Edge, end: &End, visit: &Visit) -> Result<PhoneInfo, SessionCode> {
+pub(super) async fn describe(edge: &Edge, end: &End, visit: &Visit) -> Result<PhoneInfo, SessionCode> {
     let state = edge.ground.state();
     let now_ms = edge.ground.now_ms();
-    standing::check_stream(&state, &end.peer, now_ms).map_err(|_| SessionCode::Refused)?;
+    // That is no reason to end the phone's tunnel: the portal may have a valid stream to another broker.
+    standing::check_stream(&state, &end.peer, now_ms).map_err(|_| SessionCode::Busy)?;
     let device = find(&state, end, &visit.grant).ok_or(SessionCode::Refused)?;
-    let user = device.user.and_then(|id| state.by_id::<User>(id)).ok_or(SessionCode::Refused)?;
     let login = match state.phone_status(&device, now_ms) {
         PhoneStatus::SignedIn => state.phone_login(&device),
         PhoneStatus::SignedOut => None,
-        PhoneStatus::NeedsConfiguration | PhoneStatus::Refused => return Err(SessionCode::Refused),
+        PhoneStatus::NeedsConfiguration | PhoneStatus::Refused => {
+            record_refusal(edge, end, visit, &device).await;
+            return Err(SessionCode::Refused);
+        }
     };
+    let user = device.user.and_then(|id| state.by_id::<User>(id)).ok_or(SessionCode::Refused)?;
     edge.sightings.note(Sighting { device: device.id(), at_ms: now_ms, ..Sighting::default() });
     let nonce = &visit.reason;
     let is_nonce = nonce.len() == NONCE_CHARS && nonce.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -85,25 +94,42 @@ pub(super) fn describe(edge: &Edge, end: &End, visit: &Visit) -> Result<PhoneInf
     })
 }
 
+/// Records a handshake like a connection to the portal's UDP port: a revoked configuration that is still used may be stolen.
+async fn record_refusal(edge: &Edge, end: &End, visit: &Visit, device: &Device) -> Option<()> {
+    edge.refused_phones.begin(device.id(), Instant::now()).then_some(())?;
+    let state = edge.ground.state();
+    let caller = edge.phone_caller(end, &visit.source, &visit.grant)?;
+    let (host, port) = device.phone.as_ref()?.endpoint.rsplit_once(':')?;
+    let open =
+        Open { host: host.to_owned(), port: port.parse().ok()?, transport: Transport::Udp as u32, ..Open::default() };
+    let Err(Refusal::Policy(verdict)) = edge.decide(&state, &caller, &opens::endpoint_of(&open)?) else { return None };
+    let denial = Denial::new(edge, &caller, &open, "", Instant::now()).ok()?;
+    denial.for_reason(&state, verdict.reason.code(), "WireGuard handshake".to_owned(), &verdict).await;
+    Some(())
+}
+
 fn find(state: &State, portal: &End, grant: &[u8]) -> Option<Device> {
     let group = state.by_id::<Portal>(portal.subject)?.group;
     state.phone(&key_of(grant)?).filter(|device| device.phone.as_ref().is_some_and(|phone| phone.group == group))
 }
 
 /// What a portal needs to serve phones; `None` if it must not.
-pub(super) fn settings(edge: &Edge, end: &End, state: &State) -> Result<Option<PhoneSettings>, secrets::Error> {
-    let Some(access) = end.phone_access(state) else { return Ok(None) };
+pub(super) fn settings(edge: &Edge, end: &End, state: &State) -> Option<PhoneSettings> {
+    let access = end.phone_access(state).filter(|access| !access.public_key.is_empty())?;
     // A revoked portal's stream may still be open in the state that has the replacement key.
-    if standing::check_stream(state, &end.peer, edge.ground.now_ms()).is_err() {
-        return Ok(None);
-    }
-    let key = phones::private_key(&edge.secrets, state, &access)?;
-    Ok(key.zip(access.port()).map(|(key, port)| PhoneSettings {
-        private_key: key.to_vec(),
+    let is_valid = standing::check_stream(state, &end.peer, edge.ground.now_ms()).is_ok();
+    let private_key = match phones::private_key(&edge.secrets, state, &access) {
+        Ok(Some(key)) if is_valid => key.to_vec(),
+        // The portal keeps the key from another broker, or reports that it has none.
+        Ok(_) | Err(_) => Vec::new(),
+    };
+    Some(PhoneSettings {
+        private_key,
         sign_in_url: format!("{}/phone/sign-in", edge.public_url),
-        port: port.into(),
+        port: access.port()?.into(),
         sign_in_hosts: sign_in_hosts(state, &edge.public_url),
-    }))
+        public_key: access.public_key,
+    })
 }
 
 fn sign_in_hosts(state: &State, public_url: &str) -> Vec<String> {

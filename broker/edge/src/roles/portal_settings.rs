@@ -2,9 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use selvedge_broker_core::secrets;
 use selvedge_domain::command::{PublishSigningKey, ShareChallenge};
 use selvedge_domain::rows::{self, Portal, PortalGroup};
 use selvedge_domain::segment::Endpoint;
@@ -17,9 +16,6 @@ use super::{branding, phones};
 use crate::names::resolve;
 use crate::registry::ends::End;
 use crate::{Edge, told};
-
-/// How long a portal's first settings wait for this broker to receive the cluster key.
-const CLUSTER_KEY_WAIT: Duration = Duration::from_secs(10);
 
 /// Commits a portal's signing key. The portal sends it again if that fails.
 pub(crate) async fn publish(edge: Arc<Edge>, portal: Id, key: Vec<u8>) {
@@ -49,7 +45,7 @@ pub(crate) struct Sent {
     signing_keys: Vec<Vec<u8>>,
     challenges: Vec<Challenge>,
     shares_challenges: bool,
-    phones: Result<Option<PhoneSettings>, secrets::Error>,
+    phones: Option<PhoneSettings>,
 }
 
 /// Sends a portal its settings, if they have changed.
@@ -70,15 +66,6 @@ pub(crate) fn tell(edge: &Edge, end: &End, sent: &mut Option<Sent>) {
     if sent.as_ref() == Some(&now) {
         return;
     }
-    let phones = match &now.phones {
-        Ok(phones) => phones.clone(),
-        // A broker that has just joined must not make the portal drop its phones.
-        Err(_) if end.since.elapsed() < CLUSTER_KEY_WAIT => return,
-        Err(error) => {
-            tracing::warn!(portal = %end.subject, %error, "cannot give a portal its WireGuard key for phones");
-            None
-        }
-    };
     let is_current = end.has_feature(WEB_APPLICATIONS_3);
     let believed = believed_headers(&state);
     let applications = state.web_applications_of(group.id()).into_iter();
@@ -96,7 +83,7 @@ pub(crate) fn tell(edge: &Edge, end: &End, sent: &mut Option<Sent>) {
         port: group.spec.port,
         branding: Some(branding::told(&state)),
         logo: branding::logo_url(&state),
-        phones,
+        phones: now.phones.clone(),
     }));
     *sent = Some(now);
 }

@@ -149,7 +149,7 @@ pub(crate) async fn answer(edge: Arc<Edge>, end: Arc<End>, visit: Visit) {
 
 async fn visited(edge: &Edge, end: &End, visit: &Visit) -> Result<VisitAnswer, SessionCode> {
     if matches!(visit.purpose(), VisitPurpose::Phone | VisitPurpose::ProvePhone) {
-        return Ok(VisitAnswer { phone: Some(phones::describe(edge, end, visit)?), ..VisitAnswer::default() });
+        return Ok(VisitAnswer { phone: Some(phones::describe(edge, end, visit).await?), ..VisitAnswer::default() });
     }
     let (caller, state) = (edge.visitor(end, &visit.source, &visit.grant)?, edge.ground.state());
     let visiting = caller.visiting.as_ref().ok_or(INVALID)?;

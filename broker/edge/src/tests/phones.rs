@@ -209,6 +209,9 @@ async fn each_way_of_ending_a_phones_access_cuts_its_session() {
         assert_eq!(refusal(&mut portal, "crm.internal").await, SessionCode::Reauthenticate, "{change}");
         let keeps_tunnel = visit(&mut portal, VisitPurpose::Phone, "").await.phone.is_some();
         assert_eq!(keeps_tunnel, change == "sign out", "{change}");
+        visit(&mut portal, VisitPurpose::Phone, "").await;
+        let is_handshake = |record: &Record| matches!(record, Record::SessionDenied(it) if it.port == 51_820);
+        assert_eq!(broker.records().into_iter().filter(is_handshake).count(), usize::from(!keeps_tunnel), "{change}");
     }
 }
 
