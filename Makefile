@@ -105,9 +105,9 @@ bench-overload: ## Offer a broker three times its capacity; ARGS=--trace prints 
 	@scripts/bootstrap
 	@scripts/bench bench-overload $(ARGS)
 
-bench-phone: ## Measure a portal's WireGuard entry against wireguard-go, and 5,000 idle phones; needs root
+bench-phone: ## Measure a portal's WireGuard entry against wireguard-go, and 5,000 idle phones; ARGS=--help shows the sizes; needs root
 	@scripts/bootstrap
-	@scripts/bench bench-phone
+	@scripts/bench bench-phone $(ARGS)
 
 bench-policy: ## Measure decisions with 1,000,000 users, and suggestions; ARGS="--roles DIR" measures only those
 	@scripts/bootstrap

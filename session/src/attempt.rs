@@ -398,7 +398,7 @@ async fn start(client: &Client, wish: &Wish, joined: Joined, joins_ahead: bool) 
     if joins_ahead {
         spares::join_ahead(client, wish, &opened, &hop);
     }
-    Ok(Tunnel::new(moves::begin(client, wish.clone(), &opened, secret, node, hop, &[]), session))
+    Ok(Tunnel::resumable(moves::begin(client, wish.clone(), &opened, secret, node, hop, &[]), session))
 }
 
 pub(super) fn start_of(wish: &Wish, session: u128, features: u64) -> Start {

@@ -10,13 +10,6 @@ const KEPT_MAX: usize = 256;
 /// The same for replaced sessions.
 const REPLACED_MAX: usize = 4_096;
 
-impl crate::Client {
-    /// Waits until this process gives up resuming a session, as it does after a cut. Never returns for other endings.
-    pub async fn abandoned(&self, session: u128) {
-        self.0.given_up.of(session).await;
-    }
-}
-
 #[derive(Default)]
 pub(super) struct Endings {
     kept: Mutex<VecDeque<(u128, String)>>,

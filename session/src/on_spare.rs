@@ -81,7 +81,7 @@ pub(super) async fn open(client: &Client, wish: &Wish, local: Option<&TcpStream>
         return Some(Err(Failure::Final(io::Error::from(io::ErrorKind::ConnectionReset).into())));
     }
     tracing::Span::current().record("session", tracing::field::display(format_args!("{:032x}", spare.session)));
-    Some(Ok(Tunnel::new(stream, spare.session)))
+    Some(Ok(Tunnel::resumable(stream, spare.session)))
 }
 
 /// Ends the session of an attempt that is cancelled before its verdict.

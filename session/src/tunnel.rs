@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use selvedge_link::copy::Side;
+use selvedge_link::resume::Stream;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -25,13 +26,27 @@ pub struct Tunnel {
     session: u128,
     /// Cancelled once this side is closed, and a reset can no longer keep the application from reading everything.
     sent: Option<CancellationToken>,
+    /// Set if it is resumable.
+    aborted: Option<CancellationToken>,
     written_bytes: usize,
     pub(super) attempt_began: Instant,
 }
 
 impl Tunnel {
     pub(super) fn new(bytes: impl Side + Send + Sync + 'static, session: u128) -> Self {
-        Self { bytes: Box::new(bytes), session, sent: None, written_bytes: 0, attempt_began: Instant::now() }
+        Self {
+            bytes: Box::new(bytes),
+            session,
+            sent: None,
+            aborted: None,
+            written_bytes: 0,
+            attempt_began: Instant::now(),
+        }
+    }
+
+    pub(super) fn resumable(stream: Stream, session: u128) -> Self {
+        let aborted = Some(stream.aborted());
+        Self { aborted, ..Self::new(stream, session) }
     }
 
     /// An ordinary connection in the place of a session, for the targets of `run` that are not private.
@@ -44,6 +59,11 @@ impl Tunnel {
     /// Cancels `sent` when a shutdown has completed, unless the connector may still have bytes for a slow application.
     pub fn telling(self, sent: CancellationToken) -> Self {
         Self { sent: Some(sent), ..self }
+    }
+
+    /// Waits until a resumable session is cut or reset, even while nobody reads it. Never returns for other sessions.
+    pub fn aborted(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.aborted.clone().unwrap_or_default().cancelled_owned()
     }
 
     /// Returns true if no broker knows about it.

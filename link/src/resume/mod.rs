@@ -11,6 +11,7 @@ use std::task::Waker;
 use parking_lot::Mutex;
 use selvedge_proto::resume::{BATCH_BYTES, Budget, Machine, Snapshot};
 use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 
 pub use carrier::{Carrier, Over, Release};
 pub use stream::Stream;
@@ -51,6 +52,7 @@ fn halves(machine: Machine, gate: Gate, used_ms: u64) -> (Stream, Carrier) {
         machine,
         gate,
         failure: None,
+        aborted: CancellationToken::new(),
         reader: None,
         writer: None,
         carrier: None,
@@ -80,6 +82,7 @@ struct State {
     gate: Gate,
     /// Why there will be no further hop.
     failure: Option<String>,
+    aborted: CancellationToken,
     reader: Option<Waker>,
     writer: Option<Waker>,
     carrier: Option<Waker>,
@@ -101,6 +104,9 @@ impl State {
     }
 
     fn wake_program(&mut self) {
+        if (self.failure.is_some() || self.machine.peer_reset().is_some()) && !self.machine.is_complete() {
+            self.aborted.cancel();
+        }
         self.reader.take().into_iter().chain(self.writer.take()).for_each(Waker::wake);
     }
 

@@ -9,6 +9,7 @@ use bytes::BytesMut;
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::resume::{BATCH_BYTES, Read};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_util::sync::CancellationToken;
 
 use super::{Shared, State};
 use crate::copy::Side;
@@ -25,6 +26,11 @@ impl Stream {
     /// Begins a new stream with bytes that were sent ahead in [`selvedge_proto::resume::first_frame`].
     pub fn begin_with(&self, first: &[u8]) {
         self.0.state.lock().machine.write(&mut first.into());
+    }
+
+    /// A token that is cancelled when the session fails or the peer resets it, even while nobody reads.
+    pub fn aborted(&self) -> CancellationToken {
+        self.0.state.lock().aborted.clone()
     }
 
     /// Gives the session up, and tells the other end why.
@@ -132,5 +138,47 @@ impl AsyncWrite for Stream {
 impl Drop for Stream {
     fn drop(&mut self) {
         self.reset(SessionCode::PeerGone);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader, duplex};
+
+    use super::*;
+    use crate::resume::{Carrier, Gate, Release, pair};
+
+    async fn connect(one: Carrier, other: Carrier) {
+        let carry = |carrier: Carrier, hop: tokio::io::DuplexStream| async move {
+            let mut hop = BufReader::new(hop);
+            carrier.carry(&mut hop).await;
+            carrier.finish(&mut hop, Release::Never).await;
+        };
+        let (near, far) = duplex(1_024);
+        tokio::join!(carry(one, near), carry(other, far));
+    }
+
+    #[tokio::test]
+    async fn a_reset_behind_unread_bytes_aborts_the_stream() {
+        let (stalled, one) = pair(Gate::Open);
+        let (mut peer, other) = pair(Gate::Open);
+        peer.write_all(b"unread").await.unwrap();
+        drop(peer);
+        connect(one, other).await;
+        assert!(stalled.aborted().is_cancelled());
+    }
+
+    #[tokio::test]
+    async fn an_orderly_end_does_not_abort_the_stream() {
+        let (ours, one) = pair(Gate::Open);
+        let (peer, other) = pair(Gate::Open);
+        let aborted = ours.aborted();
+        let close = |stream: Stream| async move {
+            let (mut reader, mut writer) = tokio::io::split(stream);
+            let mut rest = Vec::new();
+            tokio::try_join!(writer.shutdown(), reader.read_to_end(&mut rest)).unwrap();
+        };
+        tokio::join!(close(ours), close(peer), connect(one, other));
+        assert!(!aborted.is_cancelled());
     }
 }

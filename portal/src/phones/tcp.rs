@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use selvedge_link::copy::{self, Counts, Ended, Limits};
+use selvedge_proto::control::VisitPurpose;
 use selvedge_proto::frame::Transport;
 use selvedge_session::Tunnel;
 use selvedge_session::ip::pipe::{self, Pipe};
 use selvedge_session::ip::stack::{self, Connection, Path, QUEUED_MAX};
 use selvedge_types::phone::{MTU, SERVER};
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
@@ -20,6 +21,8 @@ use super::{dns, page};
 
 /// The life of a connection to the portal itself, which needs no sign-in.
 const OWN_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often a sign-in is checked while a phone receives the rest of a finished session.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What serves a connection.
 enum Target {
@@ -91,19 +94,35 @@ async fn serve(phone: &Arc<Phone>, flow: Flow, first: Vec<u8>, packets: mpsc::Re
 }
 
 async fn carry(phone: &Phone, mut pipe: Pipe, mut tunnel: Tunnel, broken: &CancellationToken) {
-    let session = tunnel.session();
+    let aborted = tunnel.aborted();
     let counts = Counts::default();
     let limits = Limits { cut: Some(broken), ..Limits::default() };
     let ended = tokio::select! {
         biased;
         ended = copy::pump(&mut pipe, &mut tunnel, &counts, limits) => ended,
         // Copying notices a cut only after a slow phone has taken the bytes that wait for it.
-        () = phone.shared.portal.client.abandoned(session) => Ended::Cut,
+        () = aborted => Ended::Cut,
     };
     if !matches!(ended, Ended::Clean) {
         debug!(%ended, "session of a phone aborted");
         // Gives the stack one turn to send an error message that the application wrote just before its reset.
         tokio::task::yield_now().await;
         broken.cancel();
+    } else if !Box::pin(stays_signed_in(phone, &pipe)).await {
+        broken.cancel();
     }
+}
+
+/// Waits for the stack to deliver its last bytes. No broker cuts a session that both sides have closed, so this asks.
+async fn stays_signed_in(phone: &Phone, pipe: &Pipe) -> bool {
+    while pipe.has_peer() {
+        sleep(RECHECK_INTERVAL).await;
+        if pipe.has_peer() {
+            let answer = phone.peer.client().visit(VisitPurpose::Phone, "").await;
+            if !answer.is_ok_and(|answer| answer.phone.is_some_and(|info| info.expires_ms > 0)) {
+                return false;
+            }
+        }
+    }
+    true
 }

@@ -33,6 +33,13 @@ pub fn pair() -> (Pipe, Pipe) {
     (Pipe(Reader(back.clone()), Writer(forth.clone())), Pipe(Reader(forth), Writer(back)))
 }
 
+impl Pipe {
+    /// Returns true until the other end is dropped, even if both directions are closed.
+    pub fn has_peer(&self) -> bool {
+        Arc::strong_count(&self.1.0) > 1
+    }
+}
+
 impl Direction {
     fn wake(&mut self) {
         self.waiting.take().into_iter().for_each(Waker::wake);
@@ -148,7 +155,9 @@ mod tests {
         one.1.write(b"hello").await.unwrap();
         assert_eq!(other.0.take(2).await, "he");
         assert!(one.1.write(b"more").now_or_never().is_none());
+        assert!(other.has_peer());
         drop(one);
+        assert!(!other.has_peer());
         assert_eq!(other.0.take(9).await, "llo");
         assert!(other.0.take(9).await.is_empty() && other.1.write(b"late").await.is_err());
     }

@@ -19,36 +19,36 @@ use selvedge_types::phone::{ADDRESS, SERVER};
 /// The group of these phones' users.
 pub const GROUP: &str = "idle";
 
-const PHONES: usize = 5_000;
-const USERS: usize = 1_000;
+const PHONES_PER_USER: usize = 5;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A WireGuard session lasts this long, so until then the portal has forgotten no phone.
 const SESSION_LIFE: Duration = Duration::from_secs(180);
 const QUERY: &[u8] = b"\x12\x34\x01\0\0\x01\0\0\0\0\0\0\x03www\x07example\0\0\x01\0\x01";
 
-pub fn add_users(deployment: &Deployment, token: &str) {
-    let ids: Vec<String> = (0..USERS).map(|number| deployment.user(token, &user_of(number))).collect();
+pub fn add_users(deployment: &Deployment, token: &str, phones: usize) {
+    let ids: Vec<String> =
+        (0..phones).step_by(PHONES_PER_USER).map(|number| deployment.user(token, &user_of(number))).collect();
     deployment.group(token, GROUP, &ids.iter().map(String::as_str).collect::<Vec<_>>());
 }
 
 /// Adds and connects the phones, and returns the growth of the portal's resident memory for each.
-pub fn kib_per_phone(deployment: &Deployment) -> anyhow::Result<f64> {
-    println!("adding {PHONES} phones");
+pub fn kib_per_phone(deployment: &Deployment, phones: usize) -> anyhow::Result<f64> {
+    println!("adding {phones} phones");
     let export = |number| phone::export(deployment, &user_of(number), &format!("idle-{number}"));
-    let files: Vec<_> = (0..PHONES).map(export).collect();
+    let files: Vec<_> = (0..phones).map(export).collect();
     let before = rss_bytes(deployment.pid("portal"))?;
     let began = Instant::now();
     for file in files {
         connect(&std::fs::read_to_string(&file)?).with_context(|| format!("cannot connect `{}`", file.display()))?;
     }
     let after = rss_bytes(deployment.pid("portal"))?;
-    println!("{PHONES} phones connected in {:.1?}; portal RSS from {before} to {after} bytes", began.elapsed());
+    println!("{phones} phones connected in {:.1?}; portal RSS from {before} to {after} bytes", began.elapsed());
     ensure!(began.elapsed() < SESSION_LIFE, "the first sessions expired before the last phone connected");
-    Ok((after as f64 - before as f64) / 1_024.0 / PHONES as f64)
+    Ok((after as f64 - before as f64) / 1_024.0 / phones as f64)
 }
 
 fn user_of(number: usize) -> String {
-    format!("idle-{}@test.example", number % USERS)
+    format!("idle-{}@test.example", number / PHONES_PER_USER)
 }
 
 fn connect(configuration: &str) -> anyhow::Result<()> {

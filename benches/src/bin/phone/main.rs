@@ -9,6 +9,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use anyhow::ensure;
+use clap::Parser;
 use selvedge_benches::machine::{self, cpu_per_gib, median};
 use selvedge_benches::source::{self, Source};
 use selvedge_benches::wireguard;
@@ -18,14 +19,25 @@ use selvedge_e2e::sites::{self, within};
 use selvedge_e2e::{Deployment, install_tool, network, wait, wait_for};
 use selvedge_types::phone::MTU;
 
-/// Payload in each direction.
-const FLOW_BYTES: u64 = 1 << 30;
+#[derive(Parser)]
+struct Args {
+    /// Idle phones
+    #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u16).range(1..=10_000))]
+    phones: u16,
+    /// Payload in each direction, in MiB
+    #[arg(long, default_value_t = 1_024, value_parser = clap::value_parser!(u64).range(16..=65_536))]
+    mib: u64,
+}
 
 fn main() -> anyhow::Result<()> {
+    let args = Args::parse();
     let [rival, wg, node] = ["wireguard-go", "wg", "oidc-provider"].map(install_tool);
     if !network::enter() {
         ensure!(network::is_permitted(), "this benchmark needs root and /dev/net/tun");
-        ensure!(network::again(&[]).status()?.success(), "the benchmark failed");
+        ensure!(
+            network::again(&["--phones", &args.phones.to_string(), "--mib", &args.mib.to_string()]).status()?.success(),
+            "the benchmark failed"
+        );
         return Ok(());
     }
     println!("machine: {}; selvedge {}", machine::description(), env!("CARGO_PKG_VERSION"));
@@ -37,7 +49,7 @@ fn main() -> anyhow::Result<()> {
     deployment.connector("connector", &["shop.internal"]);
     deployment.apply_lines("{kind: PortalGroup, name: phones, hostname: apps.portal.test}");
     phone::start_portal(&mut deployment, "portal", "phones");
-    idle::add_users(&deployment, &token);
+    idle::add_users(&deployment, &token, args.phones.into());
     let enable =
         format!("phone enable --group sales --group {} --all-applications --endpoint {}", idle::GROUP, phone::ENDPOINT);
     deployment.ok(&enable.split(' ').collect::<Vec<_>>());
@@ -46,15 +58,21 @@ fn main() -> anyhow::Result<()> {
     busy.connect(&phone::export(&deployment, "ann@test.example", "busy"));
     busy.sign_in("ann");
     // Before the transfers, whose freed buffers the idle phones would reuse.
-    let idle_kib = idle::kib_per_phone(&deployment)?;
+    let idle_kib = idle::kib_per_phone(&deployment, args.phones.into())?;
     let named = SocketAddr::from((wait_for("the name", || busy.resolve("shop.internal")), source.address.port()));
-    let cpu_ratio = against_wireguard(&deployment, &busy, named, &rival)?;
+    let cpu_ratio = against_wireguard(&deployment, &busy, named, &rival, args.mib << 20)?;
     println!("RESULT phone cpu_ratio_wireguard={cpu_ratio:.3} idle_kib={idle_kib:.1}");
     Ok(())
 }
 
 /// Compares the servers' CPU per GiB. The clients and the load do not count.
-fn against_wireguard(deployment: &Deployment, phone: &Phone, named: SocketAddr, rival: &Path) -> anyhow::Result<f64> {
+fn against_wireguard(
+    deployment: &Deployment,
+    phone: &Phone,
+    named: SocketAddr,
+    rival: &Path,
+    flow_bytes: u64,
+) -> anyhow::Result<f64> {
     let machines = [("near", "203.0.113.10"), ("far", "203.0.113.11")];
     for (name, address) in machines {
         sites::machine(name, "127.0.0.1", &[("wan", address)], "203.0.113.1");
@@ -66,8 +84,8 @@ fn against_wireguard(deployment: &Deployment, phone: &Phone, named: SocketAddr, 
     wait("a flow through the portal", || phone.within(|| both_ways(named, 1 << 20)).is_ok());
     let measure = |who: &str, pids: &[u32], to: SocketAddr| -> anyhow::Result<f64> {
         let began = Instant::now();
-        let cpu = cpu_per_gib(pids, 2 * FLOW_BYTES, || both_ways(to, FLOW_BYTES))?;
-        let rate = ((2 * FLOW_BYTES) >> 20) as f64 / began.elapsed().as_secs_f64();
+        let cpu = cpu_per_gib(pids, 2 * flow_bytes, || both_ways(to, flow_bytes))?;
+        let rate = ((2 * flow_bytes) >> 20) as f64 / began.elapsed().as_secs_f64();
         println!("  {who}: {cpu:.2?} CPU s/GiB, {rate:.0} MiB/s");
         Ok(cpu.iter().sum())
     };

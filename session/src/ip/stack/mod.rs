@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use selvedge_proto::resume::BATCH_BYTES;
-use smoltcp::iface::{Config, Interface, SocketHandle, SocketSet};
+use smoltcp::iface::{Config, Interface, PollIngressSingleResult, SocketHandle, SocketSet};
 use smoltcp::socket::tcp::{CongestionControl, Socket, SocketBuffer, State};
 use smoltcp::time::Instant;
 use smoltcp::wire::{HardwareAddress, IpCidr, TcpPacket};
@@ -104,7 +104,6 @@ impl Connection {
         let interface = interface(to, &mut queues);
         let buffer = || SocketBuffer::new(vec![0; path.memory_bytes() / 2]);
         let mut socket = Socket::new(buffer(), buffer());
-        socket.set_nagle_enabled(false);
         socket.set_ack_delay(None);
         // Fails only for port 0, to which nobody can connect.
         let _ = socket.listen(to);
@@ -229,6 +228,12 @@ impl Connection {
 
     fn poll(&mut self) {
         let now = self.now();
+        while self.interface.poll_ingress_single(now, &mut self.queues, &mut self.sockets)
+            != PollIngressSingleResult::None
+        {}
+        // A bulk transfer waits for room for whole segments, because only packets of one size can be sent as a batch.
+        let is_bulk = self.is_remote && self.socket().send_queue() > REMOTE_WINDOW_BYTES / 2;
+        self.socket().set_nagle_enabled(is_bulk);
         self.interface.poll(now, &mut self.queues, &mut self.sockets);
         // smoltcp 0.14 sends window probes without end if the peer acknowledges a FIN while its window stays closed.
         if self.queues.is_full() {

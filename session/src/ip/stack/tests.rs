@@ -139,6 +139,17 @@ async fn two_losses_in_a_window_are_repaired_without_a_timeout() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_bulk_transfer_sends_whole_segments() {
+    let mut pair = Pair::connected(REMOTE).await;
+    pair.application.1.write(&[0; REMOTE_WINDOW_BYTES]).await.unwrap();
+    for _ in 0..4 {
+        sleep(ROUND_TRIP).await;
+        assert_eq!(pair.to_phone.lock().iter().map(Vec::len).min(), Some(MTU_MIN));
+        pair.round(|_| {}).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_a_remote_path_starts_slowly() {
     for path in [REMOTE, Path::Local { mtu: MTU_MIN }] {
         let mut pair = Pair::connected(path).await;
