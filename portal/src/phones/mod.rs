@@ -1,6 +1,6 @@
 //! The WireGuard entry for phones. [`server`] terminates WireGuard, and [`flows`] turns the packets into sessions.
 //!
-//! **Invariant:** the UDP port is open only while the brokers say that phone access is on.
+//! **Invariant:** the UDP port is open only while the brokers say that phone access is on, and for a second after.
 
 mod dns;
 mod flows;
@@ -24,7 +24,7 @@ use std::time::Duration;
 use gotatun::x25519::StaticSecret;
 use selvedge_proto::control::{PhoneSettings, PortalSettings};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use crate::Portal;
@@ -33,7 +33,11 @@ use peer::Cluster;
 use server::Server;
 use socket::Socket;
 
-const LISTEN_RETRY: Duration = Duration::from_secs(1);
+const LISTEN_RETRY: Duration = Duration::from_millis(200);
+/// The previous socket stays open until its tasks have ended, so a failure is reported only after this long.
+const LISTEN_GRACE: Duration = Duration::from_secs(1);
+/// Brokers cut the sessions when access ends. Tunnels stay this much longer, to carry the resets to the phones.
+const CLOSE_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
 enum StartError {
@@ -52,8 +56,15 @@ pub(super) async fn keep(portal: Arc<Portal>, mut settings: watch::Receiver<Opti
             (None, None) => false,
             _ => true,
         };
+        let changed = async {
+            let is_running = settings.wait_for(has_changed).await.is_ok();
+            if current.is_some() {
+                sleep(CLOSE_DELAY).await;
+            }
+            is_running
+        };
         let is_running = tokio::select! {
-            is_running = async { settings.wait_for(has_changed).await.is_ok() } => is_running,
+            is_running = changed => is_running,
             never = serve(&portal, current.as_ref()) => match never {},
         };
         if !is_running {
@@ -72,11 +83,12 @@ fn phone_settings(settings: &Option<PortalSettings>) -> Option<&PhoneSettings> {
 
 async fn serve(portal: &Arc<Portal>, settings: Option<&PhoneSettings>) -> Infallible {
     let Some(settings) = settings else { return std::future::pending().await };
+    let began = Instant::now();
     let server = loop {
         match start(portal, settings) {
             Ok(server) => break server,
             Err(error) => {
-                if portal.troubles.set(PHONES, Some(error.to_string())) {
+                if began.elapsed() >= LISTEN_GRACE && portal.troubles.set(PHONES, Some(error.to_string())) {
                     warn!("{error}");
                 }
                 sleep(LISTEN_RETRY).await;
