@@ -45,10 +45,10 @@ pub(super) fn examine(context: &Context, state: &State) -> (Vec<Finding>, Vec<St
             let (subject, message) =
                 (format!("{} ({id})", name()), format!("`{}` reports: {}", name(), machine.trouble));
             let (kind, next) = match state.by_id::<Portal>(id) {
-                // Portals report their problems only as text.
-                Some(_) if machine.trouble.contains(" phones") => {
-                    ("machine_not_ready", "see its log, then free the UDP port or set its `phones.listen`")
-                }
+                Some(portal) if state.phone_access(portal.group).is_some_and(|access| access.enabled) => (
+                    "portal_certificate",
+                    "see its log, then correct its `certificates`, `acme` or `phones.listen`, or the application's TLS settings",
+                ),
                 Some(_) => (
                     "portal_certificate",
                     "see its log, then correct its `certificates` or `acme`, or the application's `tls`, `http2` or `certificate_sha256`",

@@ -100,11 +100,12 @@ pub(super) async fn warn_about_new_key(client: &Client) {
 async fn enable(args: Enable, client: &Client) -> anyhow::Result<ExitCode> {
     let Enable { groups, applications, application_groups, all_applications, portal_group, endpoint, json } = args;
     let body = EnablePhones { portal_group, endpoint, groups, all_applications, applications, application_groups };
+    // The new settings may take access away.
     let answer: Verbatim<PhonesEnabled> =
-        client.change(Method::POST, &format!("{PATH}/enable"), &body, Wait::Committed).await?;
+        client.change(Method::POST, &format!("{PATH}/enable"), &body, Wait::Enforced).await?;
+    let code = super::changed(&answer.clone().map(|it| it.changed), "phone access turned on", json)?;
     if json {
-        output::json(&answer)?;
-        return Ok(ExitCode::SUCCESS);
+        return Ok(code);
     }
     output::line(output::clean(&format!(
         "Members of {} can add a phone at {}, and reach {} where policies allow it.",
@@ -115,7 +116,7 @@ async fn enable(args: Enable, client: &Client) -> anyhow::Result<ExitCode> {
     for note in &answer.notes {
         output::line(format_args!("note: {}", output::clean(note)))?;
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(code)
 }
 
 async fn status(client: &Client, as_json: bool) -> anyhow::Result<ExitCode> {

@@ -66,7 +66,7 @@ impl Outages {
                 // The last connector to fail replaces the findings of the others with one about their group.
                 "connector" => (&["connector_too_old"], &["connector_offline", "machine_not_ready"]),
                 "gateway" => (&[], &["machine_not_ready"]),
-                "portal" => (&["portal_too_old"], &["portal_certificate", "machine_not_ready"]),
+                "portal" => (&["portal_too_old"], &["portal_certificate"]),
                 "agent" => (&["agent_rules_too_large"], &["machine_not_ready"]),
                 "broker" => (&["broker_lags"], &[]),
                 "application" => (&["application_unreachable"], &[]),
