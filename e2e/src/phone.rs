@@ -77,7 +77,8 @@ impl Phone {
     pub fn connect(&mut self, configuration: &Path) {
         let name = &self.name;
         self.tunnel = Some(Process::spawn_quiet(&mut self.command(&format!("exec wireguard-go -f {name}"))));
-        wait("wireguard-go", || self.run(&format!("wg show {name}")).status.success());
+        // Not `wg show`: it deletes a socket that is not listening yet, which ends `wireguard-go`.
+        wait("wireguard-go", || self.ok("ss -Hx state listening").contains(&format!("/{name}.sock")));
         // `wg-quick` must use that interface: it would prefer the kernel's WireGuard, or start a daemon that outlives us.
         self.ok(&format!(
             r#"ip() {{ [[ $* == "link add "* || $* == "link show "* ]] || command ip "$@"; }}

@@ -1,12 +1,14 @@
 //! What a phone reaches, and what ends that.
 
 use std::io::{Read as _, Write as _};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
+use selvedge_e2e::network::sh;
 use selvedge_e2e::phone::Phone;
 use selvedge_e2e::shop::{exchange, talk};
 use selvedge_e2e::sites::PUBLIC;
-use selvedge_e2e::{text, tool, wait};
+use selvedge_e2e::{DEADLINE, text, tool, wait, wait_for};
 
 use super::{ANN, FORBIDDEN, Office, SIGNED_IN, address, assert_cut, is_listening, sign_in};
 
@@ -31,7 +33,7 @@ fn a_phone_needs_its_users_sign_in_and_each_revocation_stops_its_bytes() {
     assert!(phone.within(|| exchange(shop)).is_err());
     assert_dns(&phone, "shop.internal", "NXDOMAIN");
     assert_dns(&phone, "www.example", PUBLIC);
-    assert_dns(&phone, "+tcp www.example", PUBLIC);
+    assert_dns(&other, "+tcp +short shop.internal", &shop.ip().to_string());
 
     for words in [["user", "sign-out", ANN], ["user", "disable", ANN], ["device", "revoke", "pixel"]] {
         sign_in(&phone, "ann");
@@ -51,7 +53,7 @@ fn a_phone_needs_its_users_sign_in_and_each_revocation_stops_its_bytes() {
     }
     for host in ["shop.internal", "voice.internal"] {
         let open = deployment.record("session.open", |open| open["host"] == host && open["party"]["name"] == ANN);
-        let party = ["presenter_name", "portal", "address"].map(|field| &open["party"][field]);
+        let party = ["presenter_name", "portal", "source"].map(|field| &open["party"][field]);
         assert_eq!(party, ["pixel", "portal", "203.0.113.2"]);
         deployment.record("session.close", |close| close["session"] == open["session"]);
     }
@@ -87,6 +89,41 @@ fn one_command_serves_phones_on_one_server_and_policies_tell_them_from_laptops()
     deployment.ok(&["app", "add", &target, "--allow", "mobile"]);
     let added = address(&phone, "shell.internal", office.shop_port);
     phone.within(|| selvedge_e2e::shop::session(added));
+    networks_ping_and_posture(&mut office, &phone);
+}
+
+fn networks_ping_and_posture(office: &mut Office, older: &Phone) {
+    let deployment = &mut office.deployment;
+    sh("ip address add 10.7.0.5 dev lo");
+    let server = TcpListener::bind("10.7.0.5:80").unwrap();
+    deployment.apply_lines(
+        "{kind: ConnectorGroup, name: lan, region: here}
+         {kind: Segment, name: lan, networks: [10.7.0.0/24], tcp: [80], connector_groups: [lan]}
+         {kind: Policy, name: lan, allow: {groups: [mobile], segments: [lan]}}",
+    );
+    let state = deployment.enrol("connector", "lan", "lan");
+    let config = deployment.path("lan.toml");
+    std::fs::write(&config, format!("state = {state:?}\nallow = ['10.7.0.5']\n")).unwrap();
+    deployment.spawn("lan", &["connector", "run", "--config", text(&config)]);
+    let status = older.ok("curl -sS -m 60 http://phone.selvedge.internal/");
+    assert!(status.contains("needs a new configuration to reach 10.7.0.0/24"), "{status}");
+
+    let phone = office.signed_in("ann", "tablet", 3);
+    let connect = || phone.within(|| TcpStream::connect(server.local_addr().unwrap()));
+    let session = wait_for("a session by address", || connect().ok());
+    session.set_read_timeout(Some(DEADLINE)).unwrap();
+    assert_eq!(session.local_addr().unwrap().ip(), Ipv4Addr::new(100, 127, 0, 1), "the route leads into the tunnel");
+    let ping = format!("{} -n -c 1 -W 2 10.7.0.5", text(&tool("ping")));
+    wait("a ping", || phone.run(&ping).status.success());
+
+    // Nobody has reported that the phone is not infected.
+    office.deployment.apply_lines(
+        "{kind: Posture, name: infected, files: [/etc/infected]}
+         {kind: Policy, name: infected, deny: {groups: [mobile], segments: [lan], when: {posture: [infected]}}}",
+    );
+    assert_cut(session, "a deny by unknown posture");
+    assert!(connect().is_err());
+    wait("pings to be refused", || !phone.run(&ping).status.success());
 }
 
 /// Takes five minutes, the shortest life of a sign-in. Meanwhile, WireGuard replaces its session keys twice.

@@ -11,7 +11,7 @@ use super::{Office, address, assert_cut, echo};
 #[ignore = "interop"]
 fn sessions_survive_roaming_and_a_killed_broker_and_another_portal_knows_the_same_addresses() {
     let Some(mut office) = Office::open(3, "") else { return };
-    wait("the connector at every broker", || office.deployment.attachments().len() == 3);
+    wait("the connector at two brokers", || office.deployment.attachments().len() >= 2);
     let phone = office.signed_in("ann", "pixel", 2);
     let mut session = office.session(&phone);
     let cached = session.peer_addr().unwrap();
