@@ -43,6 +43,9 @@ pub struct PhonesEnabled {
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DisablePhones {
+    /// Also discard the portals' WireGuard key, so that every phone needs a new configuration.
+    #[serde(default)]
+    pub replace_key: bool,
     /// Name of the portal group. Default: the only one with phone access.
     pub portal_group: Option<String>,
 }

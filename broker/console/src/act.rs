@@ -106,7 +106,13 @@ pub(super) async fn act(visitor: Visitor, Form(sent): Form<Sent>) -> Response {
             change(&visitor, "POST", "/api/v1/phones/enable", &body).await
         }
         "disable-phones" => {
-            change(&visitor, "POST", "/api/v1/phones/disable", &DisablePhones { portal_group: Some(subject) }).await
+            change(
+                &visitor,
+                "POST",
+                "/api/v1/phones/disable",
+                &DisablePhones { replace_key: false, portal_group: Some(subject) },
+            )
+            .await
         }
         "remove-role" => {
             change(&visitor, "POST", "/api/v1/groups/role", &GroupRole { group: subject, role: None }).await

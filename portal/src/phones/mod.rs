@@ -41,7 +41,9 @@ const CLOSE_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
 enum StartError {
-    #[error("cannot serve phones: the broker sent an invalid key or port")]
+    #[error(
+        "cannot serve phones: no broker has sent a usable WireGuard key and port; check that the brokers have the cluster's encryption keys"
+    )]
     Settings,
     #[error("cannot listen for phones on UDP port {port}: {source}; free the port, or change `phones.listen`")]
     Listen { port: u16, source: io::Error },

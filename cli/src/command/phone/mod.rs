@@ -22,6 +22,9 @@ pub enum Command {
     Enable(Enable),
     /// Turn phone access off and close its sessions; configurations work again after `enable`
     Disable {
+        /// Also discard the portals' key, if it may have leaked; every phone then needs a new configuration
+        #[arg(long)]
+        replace_key: bool,
         /// Portal group (default: the only one with phone access)
         #[arg(long, value_name = "NAME")]
         portal_group: Option<String>,
@@ -69,8 +72,8 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
     let client = super::client(global)?;
     match command {
         Command::Enable(args) => enable(args, &client).await,
-        Command::Disable { portal_group, json } => {
-            let body = DisablePhones { portal_group };
+        Command::Disable { replace_key, portal_group, json } => {
+            let body = DisablePhones { replace_key, portal_group };
             let answer = client.change(Method::POST, &format!("{PATH}/disable"), &body, Wait::Enforced).await?;
             super::changed(&answer, "phone access turned off", json)
         }

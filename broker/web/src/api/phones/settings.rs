@@ -88,7 +88,7 @@ pub(crate) async fn disable(
     let state = context.newest().await?;
     let access = find_access(&state, request.portal_group.as_deref())?;
     let target = format!("portal_group/{}", access.group);
-    let set = SetPhoneAccess { enabled: false, ..current(access) };
+    let set = SetPhoneAccess { enabled: false, replace_key: request.replace_key, ..current(access) };
     let changed = context.change(&caller, &wanted, "phone.disable", &target, Body::SetPhoneAccess(set)).await?;
     Ok(changed.answer(StatusCode::OK, changed.info(&context)))
 }
@@ -167,7 +167,16 @@ fn group_id(state: &Applied, name: &str) -> Result<Id, Problem> {
 fn current(access: PhoneAccess) -> SetPhoneAccess {
     let PhoneAccess { group, enabled, endpoint, groups, all_applications, applications, application_groups, .. } =
         access;
-    SetPhoneAccess { group, enabled, endpoint, groups, all_applications, applications, application_groups }
+    SetPhoneAccess {
+        replace_key: false,
+        group,
+        enabled,
+        endpoint,
+        groups,
+        all_applications,
+        applications,
+        application_groups,
+    }
 }
 
 async fn create_group(
