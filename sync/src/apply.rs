@@ -91,11 +91,19 @@ pub(crate) async fn apply(
     let users = plan.users.iter().map(|user| user.stored.map(|it| it.revision.clone())).collect();
     let groups = plan.groups.iter().map(|group| group.stored.map(|it| it.revision.clone())).collect();
     let mut writer = Writer { client, plan, leavers, users, groups };
+    let mut has_written_groups = false;
     for step in Step::ORDER {
+        if step == Step::AddDeniedMembers && has_written_groups {
+            writer.refresh_denied().await?;
+        }
         let targets = writer.plan.targets(step);
-        if step == Step::Enable && !targets.is_empty() {
+        if targets.is_empty() {
+            continue;
+        }
+        if step.is_about_user() && has_written_groups {
             writer.refresh_users().await?;
         }
+        has_written_groups = !step.is_about_user();
         let written = writer.write_all(step, targets.clone(), progress).await?;
         let failed: Vec<usize> = targets.into_iter().filter(|at| !written.contains_key(at)).collect();
         writer.plan.fail(step, &failed);
@@ -117,6 +125,15 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
+    /// A deny may have been waiting for a group that this run has created or renamed.
+    async fn refresh_denied(&mut self) -> Result<(), Error> {
+        let denied = stored::read_denied(self.client).await?;
+        for (group, known) in self.plan.groups.iter_mut().zip(&self.groups) {
+            group.is_denied |= known.as_ref().is_some_and(|known| denied.contains(&known.id));
+        }
+        Ok(())
+    }
+
     /// Adopts the ETags that changed only because of memberships.
     async fn refresh_users(&mut self) -> Result<(), Error> {
         let current = stored::read_users(self.client).await?;
@@ -152,7 +169,12 @@ impl Writer<'_> {
                 continue;
             }
             rejections += 1;
-            if rejections == REJECTIONS_MAX && !matches!(step, Step::Disable | Step::RemoveMembers) {
+            if rejections == REJECTIONS_MAX
+                && !matches!(
+                    step,
+                    Step::Disable | Step::AddDeniedMembers | Step::RemoveMembers | Step::RemoveDeniedMembers
+                )
+            {
                 progress.rejected.push(format!("skipped similar changes after {REJECTIONS_MAX} rejections"));
                 break;
             }
@@ -184,18 +206,19 @@ impl Writer<'_> {
             }
             Step::CreateGroup => {
                 let group = group();
-                let (first, rest) = group.add.split_at(group.add.len().min(MEMBERS_PER_REQUEST));
                 let body = json!({
                     "schemas": ["urn:ietf:params:scim:schemas:core:2.0:Group"],
                     "externalId": group.listed.map(|it| &it.id),
                     "displayName": group.name(),
-                    "members": self.members(first),
                 });
-                let created = self.client.post("Groups?attributes=meta", &body).await?;
-                self.change_members(created, "add", rest).await
+                self.client.post("Groups?attributes=meta", &body).await
             }
-            Step::AddMembers => self.change_members(known().clone(), "add", &group().add).await,
-            Step::RemoveMembers => self.change_members(known().clone(), "remove", &group().remove).await,
+            Step::AddDeniedMembers | Step::AddMembers => {
+                self.change_members(known().clone(), "add", &group().add).await
+            }
+            Step::RemoveMembers | Step::RemoveDeniedMembers => {
+                self.change_members(known().clone(), "remove", &group().remove).await
+            }
             Step::Enable => {
                 let has_left = user().listed.is_some_and(|it| self.leavers.lock().contains(&it.id));
                 self.change(Method::PUT, "Users", known(), self.resource(at, Some(!has_left))).await

@@ -63,4 +63,6 @@ pub struct Group {
     pub users: Vec<u32>,
     /// Nested groups, as indices into [`Listing::groups`].
     pub groups: Vec<u32>,
+    /// A member that does not exist, which may be the old name of a renamed user or group.
+    pub missing_member: Option<String>,
 }

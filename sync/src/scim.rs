@@ -170,7 +170,7 @@ impl Client {
             _ if status.is_success() => Ok(bytes),
             StatusCode::UNAUTHORIZED => Err(Error::Token),
             StatusCode::PRECONDITION_FAILED => Err(Error::Stale),
-            StatusCode::NOT_FOUND if path == "Sync" => Err(Error::Unsupported),
+            StatusCode::NOT_FOUND if matches!(path, "Sync" | "Sync/denied-groups") => Err(Error::Unsupported),
             _ => {
                 let problem = serde_json::from_slice::<Problem>(&bytes);
                 let detail =

@@ -1,5 +1,7 @@
 //! Reads the users and groups that the cluster has.
 
+use std::collections::BTreeSet;
+
 use selvedge_domain::Id;
 use serde::Deserialize;
 use serde_json::Value;
@@ -18,6 +20,8 @@ pub(crate) struct Stored {
     /// Ordered by ID.
     pub users: Vec<StoredUser>,
     pub groups: Vec<StoredGroup>,
+    /// The groups whose members a policy may take access from.
+    pub denied: BTreeSet<Id>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,7 +64,7 @@ impl Stored {
     pub async fn read(client: &Client) -> Result<Self, Error> {
         let users = read_users(client).await?;
         let groups = read_groups(client, &users).await?;
-        Ok(Self { users, groups })
+        Ok(Self { users, groups, denied: read_denied(client).await? })
     }
 }
 
@@ -93,6 +97,11 @@ pub(crate) async fn read_users(client: &Client) -> Result<Vec<StoredUser>, Error
             return Ok(users);
         }
     }
+}
+
+/// Reads the IDs of the groups whose members a policy may take access from.
+pub(crate) async fn read_denied(client: &Client) -> Result<BTreeSet<Id>, Error> {
+    client.get("Sync/denied-groups").await
 }
 
 /// The index of a user among users that are ordered by ID.

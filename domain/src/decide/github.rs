@@ -82,10 +82,14 @@ pub(super) fn recheck(draft: &mut Draft, row: &Login, result: &ConfirmedLogin) -
     Ok(is_valid)
 }
 
-/// The longest life of a GitHub user's portal token: their membership can be checked only while they are signed in.
-pub(super) fn token_life_ms_max(state: &State, user: &User) -> Option<u64> {
-    let settings = state.by_id::<Directory>(user.directory?)?.login?;
-    settings.is_github().then(|| settings.login_life_ms())
+/// A user's portal tokens may depend on any of their GitHub logins. Storing the user has those sessions evaluated again.
+pub(super) fn login_ended(draft: &mut Draft, login: &Login) {
+    if login.method == Login::GITHUB
+        && let Some(user) = draft.state.user_in(login)
+        && !draft.state.portal_tokens_of(user.id(), draft.now_ms()).is_empty()
+    {
+        draft.emit(Event::UserPut(user));
+    }
 }
 
 fn deactivate(draft: &mut Draft, id: Id) -> Result<(), Rejected> {
@@ -174,6 +178,15 @@ fn fields_of(user: &User) -> UserFields {
 
 fn denied(why: &str) -> Rejected {
     Rejected::new(RejectedCode::Forbidden, why)
+}
+
+impl State {
+    /// For a GitHub user, until when brokers can check their membership, which takes a login. 0 if they have none.
+    pub(crate) fn github_checks_until_ms(&self, user: Id) -> Option<u64> {
+        self.by_id::<Directory>(self.by_id::<User>(user)?.directory?)?.github?;
+        let is_checked = |login: &Login| login.method == Login::GITHUB && self.user_in(login).is_some();
+        Some(self.logins_of(user).into_iter().filter(is_checked).map(|login| login.expires_ms).max().unwrap_or(0))
+    }
 }
 
 impl Directory {

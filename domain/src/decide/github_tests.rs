@@ -1,5 +1,6 @@
 //! Members and teams of a GitHub organisation as users and groups.
 
+use crate::affected::Affected;
 use crate::command::*;
 use crate::id::Id;
 use crate::rows::{Browser, Directory, Login, Policy, PortalGroup, PortalToken, User};
@@ -117,7 +118,7 @@ fn leaving_ends_every_login_and_rejoining_does_not_undo_an_administrators_disabl
 }
 
 #[test]
-fn credentials_that_github_cannot_confirm_last_no_longer_than_a_login() {
+fn a_portal_token_works_only_while_its_owners_membership_is_checked() {
     let mut replica = replica();
     let documents = [
         "{kind: Region, name: eu, latitude: 1, longitude: 1}",
@@ -132,16 +133,28 @@ fn credentials_that_github_cannot_confirm_last_no_longer_than_a_login() {
     let group = replica.state.find::<PortalGroup>(IndexKey::name("all")).unwrap().id();
     let on = Some(LogInOn::Portal(Browser { group, key: vec![1; 32], code_sha256: vec![2; 32] }));
     let body = Body::LogIn(LogIn { on, ..request(&replica, member(1, "ann", &[])) });
+    let at_portal = replica.done(Actor::BROKER, body)[0];
     let create = CreatePortalToken {
         application: "git".into(),
-        login: Some(replica.done(Actor::BROKER, body)[0]),
+        login: Some(at_portal),
         name: "script".into(),
         secret_sha256: vec![3; 32],
         ..CreatePortalToken::default()
     };
     let id = replica.done(Actor::BROKER, Body::CreatePortalToken(create))[0];
     let token = replica.state.by_id::<PortalToken>(id).unwrap();
-    assert_eq!(token.expires_ms - token.created_ms, 600_000);
+    let mut login = replica.state.by_id::<Login>(at_portal).unwrap();
+    for _ in 0..2 {
+        assert_eq!(token.valid_until_ms(&replica.state), login.expires_ms);
+        replica.changes.events.clear();
+        replica.done(Actor::BROKER, Body::LogOut(LogOut { login: login.id(), refused: false }));
+        assert_eq!(token.valid_until_ms(&replica.state), 0);
+        assert!(Affected::by(&replica.state, &replica.changes.events).principals.contains(&token.principal()));
+        login = sign_in(&mut replica, member(1, "ann", &[]));
+    }
+    recheck(&mut replica, &login, None);
+    sign_in(&mut replica, member(1, "ann", &[]));
+    assert_eq!(token.valid_until_ms(&replica.state), 0, "rejoining brings no token back");
     assert!(!replica.state.codes_sign_in(&replica.state.by_id::<User>(token.owner).unwrap()));
 }
 

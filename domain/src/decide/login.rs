@@ -174,6 +174,7 @@ pub(super) fn end(draft: &mut Draft, login: &Login) {
         _ => login.device.map(|device| device.to_string()).unwrap_or_default(),
     };
     draft.emit(Event::Deleted(Deleted { table: Table::Login as u32, id: login.id, name }));
+    super::github::login_ended(draft, login);
 }
 
 fn create_user(draft: &mut Draft, login: &LogIn, settings: &spec::Directory) -> Result<User, Rejected> {

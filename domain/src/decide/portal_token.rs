@@ -22,7 +22,6 @@ pub(super) fn create(draft: &mut Draft, create: &CreatePortalToken) -> Result<()
     let application = draft.state.find::<WebApplication>(IndexKey::name(&create.application));
     let application = application.ok_or_else(|| not_found("web application", &create.application))?;
     let life_s = life_s(&application, create.life_s)?;
-    let life_ms_max = user.as_ref().and_then(|(user, _)| super::github::token_life_ms_max(draft.state, user));
     let (owner, generation) = match &user {
         Some((user, group)) if *group == application.group => (user.id(), user.generation),
         Some(_) => return Err(forbidden()),
@@ -51,7 +50,7 @@ pub(super) fn create(draft: &mut Draft, create: &CreatePortalToken) -> Result<()
         is_for_workload: user.is_none(),
         generation,
         created_ms: draft.now_ms(),
-        expires_ms: draft.now_ms() + (life_s * 1_000).min(life_ms_max.unwrap_or(u64::MAX)),
+        expires_ms: draft.now_ms() + life_s * 1_000,
         maker: maker::actor(draft),
         revoked: false,
     }));

@@ -17,7 +17,7 @@ use jiff::civil::Date;
 use jiff::tz::TimeZone;
 
 use crate::rows::{Group, Policy, User};
-use crate::state::{IndexKey, Shared, decoded};
+use crate::state::{IndexKey, decoded};
 use crate::{Envelope, Event, Id, State};
 
 pub use saved::{Saved, between, in_fields};
@@ -134,21 +134,5 @@ impl State {
         };
         has_passed(user.expires_ms, now_ms)
             || (!user.membership_ends.is_empty() && roles(user) != roles(&user.clone().at(now_ms)))
-    }
-
-    /// A policy that may take access away from a group's members, by the group or by the attribute `groups`.
-    pub fn denying(&self, group: Id) -> Option<String> {
-        let names_it = |policy: &Policy| {
-            policy.references.iter().any(|it| it.denies && (it.id == Some(group) || it.namesakes.contains(&group)))
-        };
-        let named = self.sharing::<Policy>(&Shared::Named(group)).into_iter().find(|it| !it.expired && names_it(it));
-        let by_attribute = || {
-            let name = serde_json::Value::from(self.by_id::<Group>(group)?.display_name.to_lowercase()).to_string();
-            self.rows::<Policy>().filter(|it| !it.expired && it.template.contains("getTag")).find(|it| {
-                let template = it.template.to_lowercase();
-                template.contains(&name) && (it.is_deny() || template.contains("\"unless\""))
-            })
-        };
-        named.or_else(by_attribute).map(|policy| policy.name)
     }
 }

@@ -24,6 +24,7 @@ mod clock;
 mod compile;
 mod context;
 mod delegated;
+mod denied;
 mod disabled;
 mod entitlement;
 mod evaluate;

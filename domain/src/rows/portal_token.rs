@@ -62,9 +62,12 @@ impl PortalToken {
             || state.by_id::<WebApplication>(self.application).is_none()
     }
 
-    /// Until when it can be used; 0 if it is void.
+    /// Until when it can be used; 0 if it is void. A GitHub user's token is suspended while they are signed in nowhere.
     pub fn valid_until_ms(&self, state: &State) -> u64 {
-        if self.is_void(state) { 0 } else { self.expires_ms }
+        if self.is_void(state) {
+            return 0;
+        }
+        self.expires_ms.min(state.github_checks_until_ms(self.owner).unwrap_or(u64::MAX))
     }
 
     /// Returns true if it has expired or is void.

@@ -8,7 +8,7 @@ use crate::login::succeeded;
 use crate::person::Person;
 use crate::vendors::Signing;
 
-fn start() -> Signing {
+pub fn start() -> Signing {
     let mut github = Command::new(tool("oidc-provider"));
     let mut signing = Signing::prepare("a secret");
     github.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/login/github.js")).arg(signing.provider.port().to_string());

@@ -15,7 +15,7 @@ pub struct Signing {
     pub shop: Shop,
     pub identity: Identity,
     pub provider: SocketAddr,
-    state: PathBuf,
+    pub state: PathBuf,
 }
 
 impl Signing {

@@ -146,6 +146,7 @@ fn fill(listing: &mut Listing, settings: &Settings, addresses: &Addresses, read:
             name,
             users: members.users,
             groups,
+            missing_member: None,
         });
     }
     for pattern in &settings.groups {

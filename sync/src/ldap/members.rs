@@ -1,6 +1,6 @@
 //! Resolves the ways in which groups refer to their members to indices into the listing.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use super::dn;
 use super::entry::Entry;
@@ -12,10 +12,10 @@ pub(super) struct Members {
     users: HashMap<Reference, Vec<u32>>,
     groups: Vec<(Reference, u32)>,
     /// Members that are not listed users, with the groups that contain them.
-    unresolved: HashMap<Reference, Vec<u32>>,
+    unresolved: BTreeMap<Reference, Vec<u32>>,
 }
 
-#[derive(PartialEq, Eq, Hash)]
+#[derive(PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Reference {
     Dn(String),
     Uid(String),
@@ -58,6 +58,29 @@ impl Members {
         for (name, index) in &self.groups {
             for parent in self.unresolved.remove(name).into_iter().flatten() {
                 groups[parent as usize].groups.push(*index);
+            }
+        }
+    }
+
+    /// Stops looking for members outside `base`, who cannot have been listed under any name.
+    pub fn ignore_outside(&mut self, base: &str) {
+        self.unresolved.retain(|member, _| !matches!(member, Reference::Dn(name) if !dn::is_within(name, base)));
+    }
+
+    /// Stops looking for a member that exists, but is not selected.
+    pub fn ignore(&mut self, entry: &Entry) {
+        for name in names(entry) {
+            self.unresolved.remove(&name);
+        }
+    }
+
+    /// Gives each group the first of its unresolved members.
+    pub fn mark_missing(&self, groups: &mut [Group]) {
+        for (member, parents) in &self.unresolved {
+            if let Reference::Dn(name) | Reference::Uid(name) = member {
+                for &parent in parents {
+                    groups[parent as usize].missing_member.get_or_insert_with(|| name.clone());
+                }
             }
         }
     }

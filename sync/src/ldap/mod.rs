@@ -83,6 +83,7 @@ async fn read(connection: &mut Connection, schema: &Schema<'_>, listing: &mut Li
     if members.has_unresolved() {
         check_renames(connection, schema, &members, listing).await?;
         if !schema.is_active_directory {
+            find_missing_members(connection, schema, &mut members, listing).await?;
             check_stale_names(connection, schema, &mut members, listing).await?;
         }
     }
@@ -138,7 +139,7 @@ async fn read_groups(
             let id = schema.group_id(&entry)?;
             let users = members.add_group(index, &entry);
             let name = schema.group_name(&entry);
-            listing.groups.push(Group { selected: selected.contains_key(&id), id, name, users, groups: Vec::new() });
+            listing.groups.push(Group { selected: selected.contains_key(&id), id, name, users, ..Group::default() });
             large_groups.extend(entry.next_range()?.map(|range| (index, range)));
             Ok(())
         })
@@ -186,6 +187,29 @@ async fn check_renames(
         .await
 }
 
+/// Without referential integrity, groups keep a member's old name. Tells such names from members who are not selected.
+async fn find_missing_members(
+    connection: &mut Connection,
+    schema: &Schema<'_>,
+    members: &mut Members,
+    listing: &mut Listing,
+) -> Result<(), Error> {
+    let query = schema.all_names();
+    members.ignore_outside(&query.base);
+    if !members.has_unresolved() {
+        return Ok(());
+    }
+    let result = connection
+        .search(&query, |entry| {
+            members.ignore(&entry);
+            Ok(())
+        })
+        .await;
+    members.mark_missing(&mut listing.groups);
+    // A size limit only makes more members count as missing.
+    if matches!(result, Err(Error::Search { .. })) { Ok(()) } else { result }
+}
+
 /// OpenLDAP updates groups in the background after a rename, so an unknown member may be the old name of a listed one.
 async fn check_stale_names(
     connection: &mut Connection,
@@ -193,6 +217,9 @@ async fn check_stale_names(
     members: &mut Members,
     listing: &Listing,
 ) -> Result<(), Error> {
+    if !members.has_unresolved() {
+        return Ok(());
+    }
     tokio::time::sleep(RENAME_GRACE).await;
     // Ranges come from a proxy for Active Directory, which renames atomically.
     let mut has_ranges = false;

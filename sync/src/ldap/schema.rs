@@ -133,6 +133,11 @@ impl<'a> Schema<'a> {
         self.query(self.settings.group_base(), self.dialect.groups, &self.settings.group_filter, &[self.dialect.id])
     }
 
+    /// Every entry that a group could refer to.
+    pub fn all_names(&self) -> Query {
+        self.query(&self.settings.base, "(objectClass=*)", "", &["uid"])
+    }
+
     /// Reduces a query to the ID and the names by which a group can refer to an entry.
     pub fn names_only(&self, mut query: Query) -> Query {
         query.attributes.retain(|name| name.eq_ignore_ascii_case(self.id) || name == "uid");

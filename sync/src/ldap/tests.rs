@@ -147,6 +147,25 @@ fn an_old_name_is_told_from_a_member_who_is_not_selected() {
 }
 
 #[test]
+fn a_member_is_missing_only_if_it_would_be_within_the_base_and_does_not_exist() {
+    for (line, is_missing) in [
+        ("member: cn=old,dc=a", true),
+        (r"member: cn=Lee\, Ann\\,dc=a", true),
+        ("memberUid: old", true),
+        ("member: CN=Outsider,dc=a|cn=placeholder", false),
+        ("memberUid: outsider", false),
+    ] {
+        let mut members = Members::default();
+        members.add_group(0, &entry("cn=denied,dc=a", &[line]));
+        members.ignore_outside("DC=A");
+        members.ignore(&entry("cn=outsider,dc=a", &["uid: outsider"]));
+        let mut groups = [Group::default()];
+        members.mark_missing(&mut groups);
+        assert_eq!(groups[0].missing_member.is_some(), is_missing, "{line}");
+    }
+}
+
+#[test]
 fn ranges_must_join_up_and_advance() {
     let range = || entry("cn=g", &["member: ", "member;Range=0-1: a|b"]).next_range().unwrap().unwrap();
     let advance = |line: &str| range().advance(&entry("cn=g", &[line]));

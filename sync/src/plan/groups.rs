@@ -6,7 +6,7 @@ use super::Removals;
 use super::names::{self, Claim, Naming};
 use super::users::UserPlan;
 use crate::listing::{Group, Listing};
-use crate::stored::StoredGroup;
+use crate::stored::{Stored, StoredGroup};
 
 /// A group of the cluster, the source or both. Members are ordered indices into the plan's users.
 #[derive(Debug, Default)]
@@ -16,6 +16,10 @@ pub(crate) struct GroupPlan<'a> {
     pub naming: Naming,
     pub add: Vec<usize>,
     pub remove: Vec<usize>,
+    /// True if a policy may take access away from its members.
+    pub is_denied: bool,
+    /// A direct or indirect member that does not exist in the source.
+    pub missing_member: Option<&'a str>,
 }
 
 impl GroupPlan<'_> {
@@ -29,6 +33,20 @@ impl GroupPlan<'_> {
         self.stored.map_or(&[][..], |group| group.members.as_slice())
     }
 
+    /// Returns true if its removals are withheld.
+    pub fn keeps_members(&self, removals: Removals) -> bool {
+        match removals {
+            Removals::Apply => false,
+            Removals::KeepDenies => self.is_denied,
+            Removals::UsersOnly | Removals::Withhold => true,
+        }
+    }
+
+    /// Returns true if another group may take its name.
+    fn yields(&self, removals: Removals) -> bool {
+        self.is_absent() && (!self.keeps_members(removals) || self.remove.is_empty())
+    }
+
     pub fn is_absent(&self) -> bool {
         self.listed.is_none() && self.stored.is_some_and(|group| !group.external_id.is_empty())
     }
@@ -36,7 +54,7 @@ impl GroupPlan<'_> {
 
 /// Returns the stored groups in their order, followed by the new ones.
 pub(super) fn plan<'a>(
-    stored: &'a [StoredGroup],
+    stored: &'a Stored,
     listing: &'a Listing,
     users: &[UserPlan<'_>],
     removals: Removals,
@@ -45,16 +63,19 @@ pub(super) fn plan<'a>(
     let selected = listing.groups.iter().filter(|group| group.selected && !group.id.is_empty());
     let mut listed: BTreeMap<_, _> = selected.map(|group| (group.id.as_str(), group)).collect();
     let mut groups = Vec::new();
-    for group in stored {
+    for group in &stored.groups {
         let listed = listed.remove(group.external_id.as_str());
-        groups.push(GroupPlan { stored: Some(group), listed, ..GroupPlan::default() });
+        let is_denied = stored.denied.contains(&group.revision.id);
+        groups.push(GroupPlan { stored: Some(group), listed, is_denied, ..GroupPlan::default() });
     }
     groups.extend(listed.into_values().map(|group| GroupPlan { listed: Some(group), ..GroupPlan::default() }));
 
     let nesting = Nesting::new(listing, users);
     for group in &mut groups {
         if let Some(listed) = group.listed {
-            let wanted = nesting.members(&listed.id);
+            let entries = nesting.expand(&listed.id);
+            let wanted = nesting.members(&entries);
+            group.missing_member = entries.iter().find_map(|entry| entry.missing_member.as_deref());
             group.add = wanted.iter().copied().filter(|user| group.members().binary_search(user).is_err()).collect();
             // Absent users keep their groups, and with them any deny.
             let has_left = |user: &usize| users[*user].listed.is_some() && wanted.binary_search(user).is_err();
@@ -70,8 +91,10 @@ pub(super) fn plan<'a>(
 
 fn assign_names(groups: &mut [GroupPlan<'_>], removals: Removals, warnings: &mut Vec<String>) {
     let mut uses: BTreeMap<String, usize> = BTreeMap::new();
-    for listed in groups.iter().filter_map(|group| group.listed) {
-        *uses.entry(names::composed(&listed.name).to_lowercase()).or_default() += 1;
+    for group in groups.iter().filter(|group| !group.yields(removals)) {
+        if let Some(name) = group.listed.map(|it| &it.name).or(group.stored.map(|it| &it.name)) {
+            *uses.entry(names::composed(name).to_lowercase()).or_default() += 1;
+        }
     }
     let claims = groups.iter().map(|group| {
         let current = group.stored.map(|group| group.name.as_str());
@@ -86,15 +109,14 @@ fn assign_names(groups: &mut [GroupPlan<'_>], removals: Removals, warnings: &mut
                 unique
             })
         });
-        let yields = group.is_absent() && (removals == Removals::Apply || group.remove.is_empty());
-        Claim { current, wanted, yields, id: group.stored.map(|group| group.revision.id) }
+        Claim { current, wanted, yields: group.yields(removals), id: group.stored.map(|group| group.revision.id) }
     });
     let namings = names::assign(&claims.collect::<Vec<_>>());
     for (group, naming) in groups.iter_mut().zip(namings) {
         if let Some(Group { name, .. }) = group.listed.filter(|_| !naming.is_granted) {
             let failure = match &naming.name {
                 Some(current) => format!("cannot rename group `{current}` to `{name}`"),
-                None => format!("cannot create group `{name}`, enable its members or change their groups"),
+                None => format!("cannot create group `{name}`, so its members gain no access"),
             };
             warnings.push(format!("{failure}: the name is used by another group; rename one of them"));
         }
@@ -128,16 +150,23 @@ impl<'a> Nesting<'a> {
         }
     }
 
-    /// The direct and indirect members of a listed group, in order.
-    fn members(&self, id: &str) -> Vec<usize> {
-        let mut members = Vec::new();
+    /// The entries of a listed group, and of all groups that are nested in it.
+    fn expand(&self, id: &str) -> Vec<&'a Group> {
+        let mut entries = Vec::new();
         let mut seen = BTreeSet::new();
         let mut pending = self.entries[id].clone();
         while let Some(group) = pending.pop() {
-            members.extend(group.users.iter().filter_map(|&user| self.users[user as usize]));
+            entries.push(group);
             let unseen = group.groups.iter().filter(|&&nested| seen.insert(nested));
             pending.extend(unseen.map(|&nested| &self.listing.groups[nested as usize]));
         }
+        entries
+    }
+
+    /// The users in these entries, in order.
+    fn members(&self, entries: &[&Group]) -> Vec<usize> {
+        let listed = entries.iter().flat_map(|group| &group.users);
+        let mut members: Vec<usize> = listed.filter_map(|&user| self.users[user as usize]).collect();
         members.sort_unstable();
         members.dedup();
         members

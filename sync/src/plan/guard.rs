@@ -23,6 +23,11 @@ pub(crate) enum Hold {
     Users { gone: usize, total: usize },
     #[error("group `{group}` would lose {gone} of {total} active members")]
     Members { group: String, gone: usize, total: usize },
+    #[error(
+        "denied group `{group}` would lose members, and lists `{member}`, which does not exist; if that is a member's \
+         old name, correct it in the source"
+    )]
+    MissingMember { group: String, member: String },
 }
 
 impl Hold {
@@ -35,7 +40,7 @@ impl Hold {
         let gone = plan.users.iter().filter(|user| user.has_vanished()).count();
         let removes_members = plan.groups.iter().any(|group| guarded(&group.remove) > 0);
         if gone == 0 && !removes_members {
-            return None;
+            return Self::of_missing_member(plan);
         }
         if plan.users.iter().all(|user| user.listed.is_none()) {
             return Some(Self::Empty("users"));
@@ -53,10 +58,18 @@ impl Hold {
         if is_mass_removal(gone, total) {
             return Some(Self::Users { gone, total });
         }
-        plan.groups.iter().find_map(|group| {
+        let mass_removal = plan.groups.iter().find_map(|group| {
             let gone = guarded(&group.remove);
             let total = guarded(group.members());
             is_mass_removal(gone, total).then(|| Self::Members { group: group.name().to_owned(), gone, total })
+        });
+        mass_removal.or_else(|| Self::of_missing_member(plan))
+    }
+
+    /// A rename must not lift a deny, even for a disabled user, who may be enabled again.
+    fn of_missing_member(plan: &Plan<'_>) -> Option<Self> {
+        plan.groups.iter().filter(|group| group.is_denied && !group.remove.is_empty()).find_map(|group| {
+            Some(Self::MissingMember { group: group.name().to_owned(), member: group.missing_member?.to_owned() })
         })
     }
 
@@ -64,6 +77,7 @@ impl Hold {
     /// doubt: it may admit the wrong people, or lack a denied group.
     pub fn proceeds_with(&self) -> Option<Removals> {
         match self {
+            Self::MissingMember { .. } => Some(Removals::KeepDenies),
             Self::Members { .. } => Some(Removals::UsersOnly),
             Self::Users { .. } => Some(Removals::Withhold),
             Self::Scope | Self::Empty(_) | Self::FirstRun => None,
@@ -72,25 +86,31 @@ impl Hold {
 
     /// The steps that wait. Removals come first, because administrators see only the start of a long list.
     pub fn steps(&self) -> Vec<Step> {
-        if matches!(self, Self::Members { .. }) {
-            return vec![Step::RemoveMembers];
-        }
-        let removals = [Step::Disable, Step::RemoveMembers];
+        let removals: &[Step] = match self {
+            Self::MissingMember { .. } => &[Step::RemoveDeniedMembers],
+            Self::Members { .. } => &[Step::RemoveDeniedMembers, Step::RemoveMembers],
+            _ => &[Step::Disable, Step::RemoveDeniedMembers, Step::RemoveMembers],
+        };
         let others = Step::ORDER.into_iter().filter(|step| self.proceeds_with().is_none() && !removals.contains(step));
-        removals.into_iter().chain(others).collect()
+        removals.iter().copied().chain(others).collect()
     }
 }
 
 /// Identifies what an administrator confirms: the scope and the held removals.
 pub(crate) fn digest(plan: &Plan<'_>, scope: &str, hold: Option<&Hold>) -> String {
-    let holds_users = !matches!(hold, Some(Hold::Members { .. }));
+    let removals = hold.and_then(Hold::proceeds_with).unwrap_or(Removals::Withhold);
+    let holds_users = removals == Removals::Withhold;
     let mut hash = sha256(&[scope.as_bytes()]);
     let mut push = |removal: String| hash = sha256(&[&hash, removal.as_bytes()]);
     for user in plan.users.iter().filter(|user| holds_users && user.has_vanished()).filter_map(|user| user.stored) {
         push(user.revision.id.to_string());
     }
-    for group in &plan.groups {
-        let removed = group.remove.iter().map(|&user| &plan.users[user]).filter(|user| user.is_listed_active());
+    for group in plan.groups.iter().filter(|group| group.keeps_members(removals)) {
+        let removed = group
+            .remove
+            .iter()
+            .map(|&user| &plan.users[user])
+            .filter(|user| user.is_listed_active() || group.is_denied);
         for (user, group) in removed.filter_map(|user| user.stored.zip(group.stored)) {
             push(format!("{} {}", user.revision.id, group.revision.id));
         }

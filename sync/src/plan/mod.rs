@@ -18,6 +18,8 @@ use users::UserPlan;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Removals {
     Apply,
+    /// Removes nobody from a denied group.
+    KeepDenies,
     /// Disables absent users, but removes no members.
     UsersOnly,
     Withhold,
@@ -28,28 +30,33 @@ pub(crate) enum Removals {
 pub(crate) enum Step {
     Disable,
     FreeUserName,
-    UpdateUser,
     CreateUser,
     FreeGroupName,
     RenameGroup,
     CreateGroup,
+    AddDeniedMembers,
+    UpdateUser,
     AddMembers,
     RemoveMembers,
+    RemoveDeniedMembers,
     Enable,
 }
 
 impl Step {
-    /// A run may stop anywhere. Leaving a group can lift a deny, so members are added first, and users are enabled last.
-    pub const ORDER: [Self; 10] = [
+    /// A run may stop anywhere. So users join denied groups first and leave them last, and only then are enabled.
+    /// An attribute may permit or deny. Other additions precede removals, so that a move between groups cuts no session.
+    pub const ORDER: [Self; 12] = [
         Self::Disable,
         Self::FreeUserName,
-        Self::UpdateUser,
         Self::CreateUser,
         Self::FreeGroupName,
         Self::RenameGroup,
         Self::CreateGroup,
+        Self::AddDeniedMembers,
+        Self::UpdateUser,
         Self::AddMembers,
         Self::RemoveMembers,
+        Self::RemoveDeniedMembers,
         Self::Enable,
     ];
 
@@ -72,12 +79,12 @@ impl<'a> Plan<'a> {
     pub fn new(stored: &'a Stored, listing: &'a Listing, removals: Removals) -> Self {
         let mut warnings = Vec::new();
         let users = users::plan(&stored.users, listing, removals, &mut warnings);
-        let groups = groups::plan(&stored.groups, listing, &users, removals, &mut warnings);
+        let groups = groups::plan(stored, listing, &users, removals, &mut warnings);
         let unnamed: Vec<usize> = (0..groups.len()).filter(|&at| groups[at].naming.name.is_none()).collect();
         let mut plan = Self { users, groups, warnings, removals };
         plan.fail(Step::CreateGroup, &unnamed);
-        if removals != Removals::Apply {
-            for user in plan.groups.iter_mut().flat_map(|group| group.remove.drain(..)) {
+        for group in plan.groups.iter_mut().filter(|group| group.keeps_members(removals)) {
+            for user in group.remove.drain(..) {
                 plan.users[user].is_blocked = true;
             }
         }
@@ -87,22 +94,29 @@ impl<'a> Plan<'a> {
     /// Cancels the later changes that are unsafe because a step failed for these users or groups.
     pub fn fail(&mut self, step: Step, failed: &[usize]) {
         let mut affected: Vec<usize> = match step {
-            Step::Disable | Step::CreateUser => failed.to_vec(),
-            Step::CreateGroup | Step::AddMembers => {
+            Step::Disable | Step::CreateUser | Step::UpdateUser => failed.to_vec(),
+            Step::CreateGroup | Step::AddDeniedMembers | Step::AddMembers => {
                 failed.iter().flat_map(|&at| &self.groups[at].add).copied().collect()
             }
-            Step::RemoveMembers => failed.iter().flat_map(|&at| &self.groups[at].remove).copied().collect(),
+            Step::RemoveMembers | Step::RemoveDeniedMembers => {
+                failed.iter().flat_map(|&at| &self.groups[at].remove).copied().collect()
+            }
             _ => return,
         };
         affected.sort_unstable();
         for &user in &affected {
             self.users[user].is_blocked = true;
+            self.users[user].lacks_deny |= step == Step::AddDeniedMembers;
         }
-        // The missing group may carry a deny, so its members neither join nor leave any other.
+        // The failed change may have taken access away, so these users gain none. They can still lose it.
         let is_unaffected = |user: &usize| affected.binary_search(user).is_err();
         for group in &mut self.groups {
-            group.add.retain(is_unaffected);
-            group.remove.retain(is_unaffected);
+            if group.is_denied {
+                group.remove.retain(is_unaffected);
+            }
+            if !group.is_denied || step == Step::CreateUser {
+                group.add.retain(is_unaffected);
+            }
         }
     }
 
@@ -126,6 +140,7 @@ impl<'a> Plan<'a> {
         match step {
             Step::Disable => user().is_active() && user().is_leaver(self.removals),
             Step::FreeUserName => user().naming.aside.is_some(),
+            Step::UpdateUser if user().lacks_deny => false,
             // A write would end the quarantine too early. `Enable` updates the user as well.
             Step::UpdateUser => user().is_outdated() && (!user().is_quarantined() || user().is_leaver(self.removals)),
             Step::CreateUser => user().stored.is_none() && user().naming.is_granted,
@@ -134,8 +149,10 @@ impl<'a> Plan<'a> {
                 group().naming.is_granted && group().stored.is_some_and(|it| it.name != group().name())
             }
             Step::CreateGroup => group().stored.is_none() && group().naming.is_granted,
-            Step::AddMembers => group().stored.is_some() && !group().add.is_empty(),
-            Step::RemoveMembers => !group().remove.is_empty(),
+            Step::AddDeniedMembers => group().is_denied && !group().add.is_empty(),
+            Step::AddMembers => !group().is_denied && !group().add.is_empty(),
+            Step::RemoveMembers => !group().is_denied && !group().remove.is_empty(),
+            Step::RemoveDeniedMembers => group().is_denied && !group().remove.is_empty(),
             Step::Enable => {
                 let user = user();
                 let is_ready = user.is_listed_active() && user.naming.name.is_some() && !user.is_blocked;
@@ -168,11 +185,9 @@ impl<'a> Plan<'a> {
             Step::CreateUser => vec![format!("create user `{name}`")],
             Step::FreeGroupName => vec![format!("free the name `{old}` for another group")],
             Step::RenameGroup => vec![format!("rename group `{old}` to `{name}`")],
-            Step::CreateGroup => {
-                std::iter::once(format!("create group `{name}`")).chain(group().add.iter().map(added)).collect()
-            }
-            Step::AddMembers => group().add.iter().map(added).collect(),
-            Step::RemoveMembers => group().remove.iter().map(removed).collect(),
+            Step::CreateGroup => vec![format!("create group `{name}`")],
+            Step::AddDeniedMembers | Step::AddMembers => group().add.iter().map(added).collect(),
+            Step::RemoveMembers | Step::RemoveDeniedMembers => group().remove.iter().map(removed).collect(),
             Step::Enable => vec![format!("enable user `{name}`")],
         };
         lines.iter().map(|line| printable::line(line)).collect()

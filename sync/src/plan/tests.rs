@@ -14,7 +14,7 @@ fn user(id: &str, name: &str) -> User {
 }
 
 fn group(id: &str, name: &str, users: &[u32]) -> Group {
-    Group { id: id.to_owned(), name: name.to_owned(), selected: true, users: users.to_vec(), groups: Vec::new() }
+    Group { id: id.to_owned(), name: name.to_owned(), selected: true, users: users.to_vec(), ..Group::default() }
 }
 
 /// Users `u0`, `u1` and so on, all in the group `staff`.
@@ -38,7 +38,8 @@ fn imported(listing: &Listing) -> Stored {
 /// Makes the first writes of a plan on a model of the cluster, in which names must always be unique.
 fn applied(stored: &Stored, listing: &Listing, writes: usize) -> Stored {
     let plan = Plan::new(stored, listing, Removals::Apply);
-    let Stored { mut users, mut groups } = stored.clone();
+    let Stored { mut users, mut groups, denied } = stored.clone();
+    let mut group_rows = Vec::from_iter(0..plan.groups.len());
     let mut rows = Vec::from_iter(0..plan.users.len());
     let all = Step::ORDER.into_iter().flat_map(|step| plan.targets(step).into_iter().map(move |at| (step, at)));
     for (step, at) in all.take(writes) {
@@ -59,17 +60,35 @@ fn applied(stored: &Stored, listing: &Listing, writes: usize) -> Stored {
             Step::RenameGroup => groups[at].name = name,
             Step::CreateGroup => {
                 let external_id = plan.groups[at].listed.unwrap().id.clone();
-                let members = plan.groups[at].add.iter().map(|&user| rows[user]).collect();
-                groups.push(StoredGroup { revision, external_id, name, members });
+                group_rows[at] = groups.len();
+                groups.push(StoredGroup { revision, external_id, name, members: Vec::new() });
             }
-            Step::AddMembers => groups[at].members.extend(plan.groups[at].add.iter().map(|&user| rows[user])),
-            Step::RemoveMembers => groups[at].members.retain(|user| !plan.groups[at].remove.contains(user)),
+            Step::AddDeniedMembers | Step::AddMembers => {
+                groups[group_rows[at]].members.extend(plan.groups[at].add.iter().map(|&user| rows[user]))
+            }
+            Step::RemoveMembers | Step::RemoveDeniedMembers => {
+                groups[at].members.retain(|user| !plan.groups[at].remove.contains(user))
+            }
         }
         assert_eq!(users.iter().map(|it| it.name.to_lowercase()).collect::<BTreeSet<_>>().len(), users.len());
         assert_eq!(groups.iter().map(|it| it.name.to_lowercase()).collect::<BTreeSet<_>>().len(), groups.len());
     }
     groups.iter_mut().for_each(|group| group.members.sort_unstable());
-    Stored { users, groups }
+    Stored { users, groups, denied }
+}
+
+/// Two users in `staff`, with the permitted groups `a` and `b` and the denied groups `x` and `y`.
+fn teams(members: [&[u32]; 4]) -> Listing {
+    let mut listing = company(2);
+    listing.groups.extend(["a", "b", "x", "y"].into_iter().zip(members).map(|(name, users)| group(name, name, users)));
+    listing
+}
+
+fn imported_teams(members: [&[u32]; 4]) -> Stored {
+    let mut stored = imported(&teams(members));
+    stored.denied =
+        stored.groups.iter().filter(|it| ["x", "y"].contains(&it.name.as_str())).map(|it| it.revision.id).collect();
+    stored
 }
 
 #[test]
@@ -109,22 +128,24 @@ fn an_ambiguous_group_name_stays_with_its_holder_or_goes_to_nobody() {
 }
 
 #[test]
-fn nothing_is_adopted_by_name_and_a_skipped_group_keeps_its_members_inactive() {
+fn nothing_is_adopted_by_name() {
     let mut stored = imported(&company(1));
     stored.users[0].external_id.clear();
     stored.groups[0].external_id.clear();
-    assert_eq!(changes(&stored, &company(2), Removals::Apply), ["create user `u1`"]);
+    let expected =
+        ["create user `u1`", "create group `staff (s)`", "add `u1` to group `staff (s)`", "enable user `u1`"];
+    assert_eq!(changes(&stored, &company(2), Removals::Apply), expected);
     assert_eq!(Plan::new(&stored, &company(2), Removals::Apply).warnings.len(), 2);
 }
 
 #[test]
-fn a_failed_addition_cancels_only_its_users_removals_and_activations() {
+fn a_failed_addition_cancels_only_its_users_activations() {
     let stored = imported(&company(2));
     let listing = Listing { groups: vec![group("s", "staff", &[]), group("d", "denied", &[0, 2])], ..company(4) };
     let mut plan = Plan::new(&stored, &listing, Removals::Apply);
     plan.fail(Step::CreateGroup, &[1]);
-    let rest: Vec<_> = plan.changes(&[Step::RemoveMembers, Step::Enable]).collect();
-    assert_eq!(rest, ["remove `u1` from group `staff`", "enable user `u3`"]);
+    let rest: Vec<_> = plan.changes(&[Step::AddMembers, Step::Enable]).collect();
+    assert_eq!(rest, ["enable user `u3`"]);
 }
 
 #[test]
@@ -197,14 +218,53 @@ fn a_held_group_neither_delays_a_deleted_user_nor_needs_another_confirmation() {
 }
 
 #[test]
-fn the_members_of_a_skipped_group_neither_join_nor_leave_others() {
-    let mut listing = company(2);
-    listing.groups.extend([group("t", "temps", &[]), group("v", "vpn", &[])]);
-    let mut stored = imported(&listing);
-    stored.groups[1].external_id.clear();
-    listing.groups = vec![group("s", "staff", &[]), group("t", "temps", &[0]), group("v", "vpn", &[0, 1])];
-    let expected = ["add `u1` to group `vpn`", "remove `u1` from group `staff`"];
+fn a_user_joins_denied_groups_first_and_leaves_them_last_and_gains_nothing_after_a_failure() {
+    let stored = imported_teams([&[0], &[], &[0], &[]]);
+    let mut listing = teams([&[], &[0], &[], &[0]]);
+    listing.users[0].attributes.push(("title".into(), "lead".into()));
+    let expected = [
+        "add `u0` to group `y`",
+        "update user `u0`",
+        "add `u0` to group `b`",
+        "remove `u0` from group `a`",
+        "remove `u0` from group `x`",
+    ];
     assert_eq!(changes(&stored, &listing, Removals::Apply), expected);
+    for step in [Step::AddDeniedMembers, Step::UpdateUser, Step::AddMembers] {
+        let mut plan = Plan::new(&stored, &listing, Removals::Apply);
+        plan.fail(step, &plan.targets(step));
+        let later: Vec<_> = Step::ORDER.into_iter().skip_while(|it| *it != step).skip(1).collect();
+        assert_eq!(Vec::from_iter(plan.changes(&later)), ["remove `u0` from group `a`"], "{step:?}");
+    }
+}
+
+#[test]
+fn the_members_of_a_group_that_cannot_be_created_only_lose_access() {
+    let mut stored = imported_teams([&[0], &[], &[0], &[]]);
+    for name in ["temps", "temps (t)"] {
+        stored.groups.push(StoredGroup { name: name.into(), external_id: String::new(), ..stored.groups[1].clone() });
+    }
+    let mut listing = teams([&[], &[0, 1], &[], &[0]]);
+    listing.groups.push(group("t", "temps", &[0]));
+    let expected = ["add `u0` to group `y`", "add `u1` to group `b`", "remove `u0` from group `a`"];
+    assert_eq!(changes(&stored, &listing, Removals::Apply), expected);
+}
+
+#[test]
+fn a_missing_member_holds_only_the_removals_from_denied_groups() {
+    let stored = imported_teams([&[0], &[], &[0], &[]]);
+    let mut listing = teams([&[]; 4]);
+    listing.groups[1].missing_member = Some("cn=old".into());
+    assert_eq!(hold(&stored, &listing, "scope"), None);
+    listing.groups[3].groups.push(1);
+    let held = hold(&stored, &listing, "scope").unwrap();
+    assert_eq!(held, Hold::MissingMember { group: "x".into(), member: "cn=old".into() });
+    assert_eq!(changes(&stored, &listing, held.proceeds_with().unwrap()), ["remove `u0` from group `a`"]);
+    let of = |stored: &Stored| digest(&Plan::new(stored, &listing, Removals::Apply), "scope", Some(&held));
+    assert_eq!(of(&stored), of(&imported_teams([&[], &[], &[0], &[]])), "the next run holds the same plan");
+    assert_ne!(of(&stored), of(&imported_teams([&[], &[], &[0, 1], &[]])));
+    listing.users[0].active = false;
+    assert_eq!(hold(&stored, &listing, "scope"), Some(held));
 }
 
 /// Listings with repeated IDs, contested names and cycles.

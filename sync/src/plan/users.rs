@@ -16,6 +16,8 @@ pub(crate) struct UserPlan<'a> {
     pub naming: Naming,
     /// True if this run cannot make the user's memberships match the source.
     pub is_blocked: bool,
+    /// True if the user could not be added to a denied group.
+    pub lacks_deny: bool,
     /// True if the source says that the account is disabled.
     pub is_disabled: bool,
 }

@@ -562,6 +562,9 @@ fn unusable_token(context: &Context, state: &Applied, id: &str, endpoint: &Endpo
     let Some(token) = token.filter(|token| !token.has_ended(state, context.cluster.now_ms())) else {
         return Some(format!("token {id} has expired or was revoked"));
     };
+    if token.valid_until_ms(state) <= context.cluster.now_ms() {
+        return Some(format!("token {id} is suspended until its owner signs in with GitHub again"));
+    }
     let application = state.by_id::<WebApplication>(token.application)?;
     (application.endpoint(state).as_ref() != Ok(endpoint))
         .then(|| format!("token {id} is only for `{}`", application.spec.hostname))

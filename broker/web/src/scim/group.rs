@@ -176,6 +176,8 @@ async fn answer(asked: &Asked, state: Arc<Applied>, status: StatusCode, group: G
     Ok(asked.about(written, "Groups", id, &tag))
 }
 
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Result<T, Error> {
+pub(super) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
     tokio::task::spawn_blocking(work).await.map_err(|error| Problem::internal(&error))?
 }

@@ -71,6 +71,7 @@ pub(super) fn routes() -> Vec<Route> {
         rows("Groups/{id}", get(group::read).put(group::replace).patch(group::patch).delete(group::delete)),
         rows(".search", post(list::search_all)),
         rows("Sync", get(sync::show).post(sync::report)),
+        rows("Sync/denied-groups", get(sync::denied_groups)),
         rows("Sync/preview", post(preview::preview)),
     ]
 }

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use selvedge_api::sync::{LINES_MAX, SyncOutcome, SyncReport, SyncRun, SyncState};
-use selvedge_domain::State as Applied;
 use selvedge_domain::command::{Body, ChangeSync, ReportSync, SyncChange};
 use selvedge_domain::name::is_invisible;
 use selvedge_domain::rows::Directory;
+use selvedge_domain::{Id, State as Applied};
 
 use super::error::Error;
 use super::{Asked, Shaped};
@@ -36,6 +36,11 @@ pub(super) async fn show(
 ) -> Result<Json<SyncState>, Error> {
     gather(&context).await;
     Ok(Json(state_for(&context, own(&state, &asked)?, "")))
+}
+
+/// `GET /Sync/denied-groups`.
+pub(super) async fn denied_groups(Seen(state): Seen, asked: Asked) -> Result<Json<Vec<Id>>, Error> {
+    super::group::blocking(move || Ok(Json(state.denied_groups(asked.directory)))).await
 }
 
 /// `POST /Sync`.

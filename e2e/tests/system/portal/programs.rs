@@ -3,11 +3,12 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use reqwest::Method;
-use selvedge_e2e::wait;
+use selvedge_e2e::{free_ports, text, wait};
 use serde_json::Value;
 
 use super::visitor::{Page, Visitor, read_until, rest};
-use super::{APP, Front, START};
+use super::{APP, Application, Front, START};
+use crate::vendors::Signing;
 
 const TOKENS: &str = "token_life_s: 86400\n";
 
@@ -293,4 +294,35 @@ fn with_keep_alive_short_bodies_share_connections_and_a_request_is_never_sent_tw
     assert_eq!([0, 32 << 10, 33 << 10, 1].map(closes), [false, false, true, false]);
     let (page, seen) = post("/crash", 10);
     assert_eq!((page.status, seen.iter().filter(|line| line.starts_with("POST")).count()), (502, 1));
+}
+
+#[test]
+#[ignore = "interop"]
+fn a_github_users_token_works_only_while_they_are_signed_in() {
+    let mut signing = crate::github::start();
+    crate::login::succeeded(&signing.log_in(&[]));
+    let Signing { shop, provider, identity, state } = signing;
+    let [listen, health] = free_ports();
+    let mut front = Front { shop, application: Application::start(), provider, listen, health };
+    front.shop.deployment.stop("connector");
+    front.shop.deployment.connector("apps", &["app.internal"]);
+    front.group("");
+    front.present("app", front.application.address.port(), TOKENS);
+    front.start("portal", &front.in_files());
+    let mut browser = front.ann();
+    let token = front.token_of(&mut browser, APP);
+    assert_eq!(front.send_form(&mut browser, "sign-out", "").status, 200);
+
+    // The last login is on a device.
+    let mut events =
+        browser.raw(&front, &format!("GET /events HTTP/1.1\r\nHOST\r\nAuthorization: Bearer {token}\r\n\r\n"));
+    read_until(&mut events, "data: first");
+    front.shop.deployment.ok(&["client", "logout", "--state", text(&state)]);
+    rest(events);
+    assert_eq!(front.with_token(&token).status, 401);
+
+    front.ann();
+    assert_eq!(front.with_token(&token).status, 200);
+    identity.control("membership/none");
+    wait("the next check", || front.with_token(&token).status == 401);
 }

@@ -87,6 +87,56 @@ fn samba_keeps_identities_and_cuts_a_leaver() {
     assert_eq!(office.user("bob")["active"], false);
 }
 
+#[test]
+#[ignore = "interop"]
+fn openldap_changes_lift_no_deny() {
+    let Some(office) = Office::start("sync::ldap::openldap_changes_lift_no_deny", "slapd") else { return };
+    let deployment = &office.deployment;
+    deployment.apply_lines("{kind: Policy, name: no-temps, deny: {groups: [last, people/temps]}}");
+
+    // The name `temps` is taken, and Cat's title changes in the run in which she joins two groups.
+    office.create_group("temps");
+    office.change(
+        "entry cn=temps,ou=staff 'objectClass: groupOfNames' \"member: cn=cat,ou=staff,$base\" | as_admin ldapadd
+         replace cn=sales,ou=staff member cn=cat,ou=staff,$base; replace cn=cat,ou=staff title lead",
+    );
+    assert!(office.sync(SETTINGS, APPLIED).contains("is not unique"));
+    let cat = office.user("cat");
+    assert_eq!(cat["title"], "lead");
+    let temps = office.scim("Groups?filter=displayName sw \"temps (\"")["Resources"][0].clone();
+    assert_eq!(temps["members"][0]["value"], cat["id"]);
+    assert!(office.scim("Sync/denied-groups").as_array().unwrap().contains(&temps["id"]));
+    let written = [temps, cat, office.group("sales")].map(|it| it["meta"]["lastModified"].to_string());
+    assert!(written.is_sorted(), "{written:?}");
+
+    // Nothing updates `memberUid`.
+    office.change("replace cn=bob,ou=staff uid rob@test.example");
+    assert!(office.sync(SETTINGS, HELD).contains("`bob@test.example`, which does not exist"));
+    assert_eq!(office.user("rob")["groups"][0]["display"], "last");
+    deployment.ok(&["directory", "confirm", "people"]);
+    office.sync(SETTINGS, APPLIED);
+    assert_eq!(office.member_count("last"), 0);
+
+    // A member who exists outside the selection holds nothing.
+    office.change("replace cn=temps,ou=staff member cn=reader,$base");
+    office.sync(SETTINGS, APPLIED);
+    assert_eq!(office.user("cat")["groups"].as_array().unwrap().len(), 1);
+}
+
+#[test]
+#[ignore = "interop"]
+fn a_standby_takes_over_from_an_instance_that_fails() {
+    const NAME: &str = "sync::ldap::a_standby_takes_over_from_an_instance_that_fails";
+    let Some(mut office) = Office::start(NAME, "slapd") else { return };
+    let failing = office.command(&SETTINGS.replace("reader", "expired"));
+    office.deployment.keep("failing", failing);
+    wait("a failed run", || office.deployment.get("directories/people/sync")["last_run"]["outcome"] == "failed");
+    let standby = office.command(SETTINGS);
+    office.deployment.keep("standby", standby);
+    office.change("replace cn=gus,ou=staff shadowExpire 1");
+    wait("the takeover", || office.user("gus")["active"] == false);
+}
+
 /// Ann's ssh session outlives the renaming and moving of her and her group, and ends when she is disabled.
 fn rename_then_disable(office: &mut Office, user_name: &str, group_name: &str, disabled: &str) {
     let ann = office.user("ann");

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use selvedge_e2e::network::{is_inside, sh};
 use selvedge_e2e::{Deployment, Process, binary, said, text, tool, wait};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/sync");
 
@@ -96,6 +96,13 @@ impl Office {
 
     pub fn group(&self, name: &str) -> Value {
         self.scim(&format!("Groups?filter=displayName eq \"{name}\""))["Resources"][0].clone()
+    }
+
+    /// Creates a group that is not synchronised.
+    pub fn create_group(&self, name: &str) {
+        let group = json!({ "displayName": name });
+        let (status, body) = self.deployment.http(0, "POST", "/scim/v2/Groups", &self.token, Some(group));
+        assert_eq!(status, 201, "{body}");
     }
 
     pub fn member_count(&self, group: &str) -> usize {

@@ -1,0 +1,73 @@
+//! Finds the groups whose members a policy may take access from.
+
+use serde_json::Value;
+
+use crate::rows::{Group, Policy, Reference};
+use crate::state::Shared;
+use crate::{Id, State};
+
+impl State {
+    /// A policy that may take access away from a group's members, by the group or by the attribute `groups`.
+    pub fn denying(&self, group: Id) -> Option<String> {
+        let by_attribute = || {
+            let group = self.by_id::<Group>(group)?;
+            self.attribute_denies().find(|(_, template)| mentions(template, &group)).map(|(name, _)| name)
+        };
+        self.denying_by_reference(group).or_else(by_attribute)
+    }
+
+    /// The groups of a directory for which [`Self::denying`] finds a policy.
+    pub fn denied_groups(&self, directory: Id) -> Vec<Id> {
+        let templates: String = self.attribute_denies().map(|(_, template)| template).collect();
+        let is_denied = |group: &Group| self.denying_by_reference(group.id()).is_some() || mentions(&templates, group);
+        self.rows_of::<Group>(directory, 0).filter(is_denied).map(|group| group.id()).collect()
+    }
+
+    fn denying_by_reference(&self, group: Id) -> Option<String> {
+        let denies = |it: &Reference| it.denies && (it.id == Some(group) || it.namesakes.contains(&group));
+        let mut policies = self.sharing::<Policy>(&Shared::Named(group)).into_iter();
+        policies.find(|it| !it.expired && it.references.iter().any(denies)).map(|policy| policy.name)
+    }
+
+    /// The name and lower-case template of each policy in which an attribute may take access away.
+    fn attribute_denies(&self) -> impl Iterator<Item = (String, String)> {
+        self.rows::<Policy>()
+            .filter(|it| !it.expired && it.template.contains("getTag"))
+            .filter(|it| it.is_deny() || it.template.contains("\"unless\"") || it.template.contains("\"!\""))
+            .map(|it| (it.name, it.template.to_lowercase()))
+    }
+}
+
+/// The attribute `groups` has both the names and the external IDs.
+fn mentions(template: &str, group: &Group) -> bool {
+    [&group.display_name, &group.external_id]
+        .into_iter()
+        .any(|name| !name.is_empty() && template.contains(&Value::from(name.to_lowercase()).to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::command::{Body, GroupFields};
+    use crate::testing::{Replica, apply, objects};
+
+    #[test]
+    fn a_group_is_denied_by_a_deny_an_exception_or_an_attribute() {
+        for (rule, is_denied) in [
+            ("allow: {groups: [temps]}", false),
+            ("allow: {directories: [demo], when: {attributes: {groups: [temps]}}}", false),
+            ("deny: {groups: [others]}", false),
+            ("deny: {groups: [temps]}", true),
+            ("deny: {directories: [demo], when: {attributes: {groups: [Temps]}}}", true),
+            ("deny: {directories: [demo], when: {attributes: {groups: [id-1]}}}", true),
+            (r#"cedar: 'permit(principal, action, resource) unless { principal in Group::"temps" };'"#, true),
+        ] {
+            let mut replica = Replica::new();
+            replica.done(replica.owner(), apply(objects(&format!("{{kind: Policy, name: p, {rule}}}"))));
+            let fields = GroupFields { display_name: "temps".into(), external_id: "id-1".into(), members: Vec::new() };
+            let id = replica.done(replica.directory(), Body::CreateGroup(fields))[0];
+            let directory = replica.state.group_named("temps").unwrap().directory.unwrap();
+            assert_eq!(replica.state.denied_groups(directory) == [id], is_denied, "{rule}");
+            assert_eq!(replica.state.denying(id).is_some(), is_denied, "{rule}");
+        }
+    }
+}
