@@ -57,6 +57,8 @@ pub async fn dry_run(config: &Config) -> Result<DryRun, Error> {
     if hold.is_none() && plan.listed_users() == 0 {
         return Err(Error::NoUsers);
     }
+    let missing_members = hold.as_ref().map(|hold| hold.warnings(&plan)).unwrap_or_default();
+    plan.warnings.extend(missing_members);
     let mut affected = affected_users(&plan);
     if affected.len() > EVALUATED_USERS_MAX {
         plan.warnings

@@ -94,8 +94,9 @@ async fn synchronise(
         if run.plan != state.confirmed {
             run.outcome = SyncOutcome::Held;
             run.message = hold.to_string();
-            run.pending = plan.changes(&hold.steps()).take(LINES_MAX).collect();
-            run.pending_count = plan.changes(&hold.steps()).count() as u64;
+            run.warnings.splice(..0, hold.warnings(&plan));
+            run.pending = hold.pending(&plan).take(LINES_MAX).collect();
+            run.pending_count = hold.pending(&plan).count() as u64;
             let Some(removals) = hold.proceeds_with() else {
                 run.message.push_str(" (all changes wait, except for disabled accounts)");
                 return Ok(());

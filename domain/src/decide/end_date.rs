@@ -188,12 +188,11 @@ pub(super) fn rewind(draft: &mut Draft, from_ms: u64) {
 
 /// Returns true if a policy may give access to a group's members, by the group or by the attribute `groups`.
 fn may_grant(state: &crate::State, group: &Group) -> bool {
-    let name = serde_json::Value::from(group.display_name.as_str()).to_string();
-    state.rows::<Policy>().filter(|policy| !policy.expired).any(|policy| {
-        let mut references = policy.references.iter().enumerate();
-        references.any(|(at, it)| it.id == group.id && !crate::policy::excludes(&policy.template, at))
-            || (policy.template.contains(&name) && !policy.is_deny())
-    })
+    state.grants_by_attribute(group)
+        || state.rows::<Policy>().filter(|policy| !policy.expired).any(|policy| {
+            let mut references = policy.references.iter().enumerate();
+            references.any(|(at, it)| it.id == group.id && !crate::policy::excludes(&policy.template, at))
+        })
 }
 
 fn check_is_ahead(draft: &Draft, expires_ms: u64) -> Result<(), Rejected> {

@@ -83,7 +83,7 @@ pub(super) fn recheck(draft: &mut Draft, row: &Login, result: &ConfirmedLogin) -
 }
 
 /// A user's portal tokens may depend on any of their GitHub logins. Storing the user has those sessions evaluated again.
-pub(super) fn login_ended(draft: &mut Draft, login: &Login) {
+pub(super) fn before_logout(draft: &mut Draft, login: &Login) {
     if login.method == Login::GITHUB
         && let Some(user) = draft.state.user_in(login)
         && !draft.state.portal_tokens_of(user.id(), draft.now_ms()).is_empty()

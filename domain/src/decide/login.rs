@@ -169,12 +169,12 @@ fn put(draft: &mut Draft, mut row: Login, has_refresh_token: bool) -> Result<Id,
 
 /// Deletes a login. The event's name says whose sessions end: it is the device, or for a browser the user as a principal.
 pub(super) fn end(draft: &mut Draft, login: &Login) {
+    super::github::before_logout(draft, login);
     let name = match (&login.browser, login.user) {
         (Some(_), Some(user)) => Principal::User(user).to_string(),
         _ => login.device.map(|device| device.to_string()).unwrap_or_default(),
     };
     draft.emit(Event::Deleted(Deleted { table: Table::Login as u32, id: login.id, name }));
-    super::github::login_ended(draft, login);
 }
 
 fn create_user(draft: &mut Draft, login: &LogIn, settings: &spec::Directory) -> Result<User, Rejected> {

@@ -18,7 +18,7 @@ use jiff::tz::TimeZone;
 
 use crate::rows::{Group, Policy, User};
 use crate::state::{IndexKey, decoded};
-use crate::{Envelope, Event, Id, State};
+use crate::{Envelope, Event, State};
 
 pub use saved::{Saved, between, in_fields};
 pub use schedule::Schedule;

@@ -1,4 +1,5 @@
 use super::*;
+use crate::Id;
 use crate::command::{AddUser, CreateToken, DeleteUser, Disable, Disabled, Expire, Invite, RewindTime, SetEndDate};
 use crate::decide::{BeginEpoch, Beyond};
 use crate::name::Host;

@@ -136,6 +136,18 @@ fn case_gets_nobody_past_a_deny_and_nobody_a_permit() {
 }
 
 #[test]
+fn a_group_that_a_sync_has_qualified_is_denied_but_not_permitted_by_its_source_name() {
+    let mut cluster = Cluster::new(&[]).raised();
+    let members = cluster.replica.state.rows::<crate::rows::User>().map(|user| user.id()).collect();
+    let group = crate::command::GroupFields { display_name: "Temps (7)".into(), external_id: "7".into(), members };
+    cluster.replica.done(cluster.replica.directory(), Body::CreateGroup(group));
+    for clause in ["when", "unless"] {
+        cluster.apply(&format!("{{kind: Policy, name: no, deny: {{{clause}: {{attributes: {{groups: [Temps]}}}}}}}}"));
+        assert!(!cluster.allows("crm.internal:443", &Context::default()), "{clause}");
+    }
+}
+
+#[test]
 fn a_deny_covers_what_narrower_segments_take_from_it_on_its_own_ports() {
     let nobody = Context::default();
     for rule in [

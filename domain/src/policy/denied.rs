@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use super::cautious::granting;
 use crate::rows::{Group, Policy, Reference};
 use crate::state::Shared;
 use crate::{Id, State};
@@ -11,15 +12,15 @@ impl State {
     pub fn denying(&self, group: Id) -> Option<String> {
         let by_attribute = || {
             let group = self.by_id::<Group>(group)?;
-            self.attribute_denies().find(|(_, template)| mentions(template, &group)).map(|(name, _)| name)
+            self.attribute_conditions(Effect::Denies).find(|(_, text)| mentions(text, &group)).map(|(name, _)| name)
         };
         self.denying_by_reference(group).or_else(by_attribute)
     }
 
     /// The groups of a directory for which [`Self::denying`] finds a policy.
     pub fn denied_groups(&self, directory: Id) -> Vec<Id> {
-        let templates: String = self.attribute_denies().map(|(_, template)| template).collect();
-        let is_denied = |group: &Group| self.denying_by_reference(group.id()).is_some() || mentions(&templates, group);
+        let conditions: String = self.attribute_conditions(Effect::Denies).map(|(_, text)| text).collect();
+        let is_denied = |group: &Group| self.denying_by_reference(group.id()).is_some() || mentions(&conditions, group);
         self.rows_of::<Group>(directory, 0).filter(is_denied).map(|group| group.id()).collect()
     }
 
@@ -29,20 +30,32 @@ impl State {
         policies.find(|it| !it.expired && it.references.iter().any(denies)).map(|policy| policy.name)
     }
 
-    /// The name and lower-case template of each policy in which an attribute may take access away.
-    fn attribute_denies(&self) -> impl Iterator<Item = (String, String)> {
-        self.rows::<Policy>()
-            .filter(|it| !it.expired && it.template.contains("getTag"))
-            .filter(|it| it.is_deny() || it.template.contains("\"unless\"") || it.template.contains("\"!\""))
-            .map(|it| (it.name, it.template.to_lowercase()))
+    /// Returns true if a policy may grant access to a group's members by the attribute `groups`.
+    pub(crate) fn grants_by_attribute(&self, group: &Group) -> bool {
+        self.attribute_conditions(Effect::Grants).any(|(_, conditions)| mentions(&conditions, group))
+    }
+
+    /// For each policy that reads attributes: its name, and the conditions that may have this effect, as lower-case JSON.
+    fn attribute_conditions(&self, effect: Effect) -> impl Iterator<Item = (String, String)> {
+        self.rows::<Policy>().filter(|it| !it.expired && it.template.contains("getTag")).map(move |policy| {
+            let json: Value = serde_json::from_str(&policy.template).unwrap_or_default();
+            // What takes access away would grant it in a policy of the opposite kind.
+            let conditions = granting(&json["conditions"], policy.is_deny() == (effect == Effect::Grants));
+            (policy.name, conditions.iter().map(|it| it.to_string().to_lowercase()).collect())
+        })
     }
 }
 
-/// The attribute `groups` has both the names and the external IDs.
-fn mentions(template: &str, group: &Group) -> bool {
-    [&group.display_name, &group.external_id]
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Effect {
+    Grants,
+    Denies,
+}
+
+fn mentions(conditions: &str, group: &Group) -> bool {
+    [group.display_name.as_str(), &group.external_id, group.source_name().unwrap_or_default()]
         .into_iter()
-        .any(|name| !name.is_empty() && template.contains(&Value::from(name.to_lowercase()).to_string()))
+        .any(|name| !name.is_empty() && conditions.contains(&Value::from(name.to_lowercase()).to_string()))
 }
 
 #[cfg(test)]
@@ -55,6 +68,8 @@ mod tests {
         for (rule, is_denied) in [
             ("allow: {groups: [temps]}", false),
             ("allow: {directories: [demo], when: {attributes: {groups: [temps]}}}", false),
+            ("deny: {unless: {attributes: {groups: [temps]}}}", false),
+            ("allow: {directories: [demo], unless: {attributes: {groups: [temps]}}}", true),
             ("deny: {groups: [others]}", false),
             ("deny: {groups: [temps]}", true),
             ("deny: {directories: [demo], when: {attributes: {groups: [Temps]}}}", true),
@@ -63,9 +78,10 @@ mod tests {
         ] {
             let mut replica = Replica::new();
             replica.done(replica.owner(), apply(objects(&format!("{{kind: Policy, name: p, {rule}}}"))));
-            let fields = GroupFields { display_name: "temps".into(), external_id: "id-1".into(), members: Vec::new() };
+            let fields =
+                GroupFields { display_name: "temps (id-1)".into(), external_id: "id-1".into(), members: Vec::new() };
             let id = replica.done(replica.directory(), Body::CreateGroup(fields))[0];
-            let directory = replica.state.group_named("temps").unwrap().directory.unwrap();
+            let directory = replica.state.group_named("temps (id-1)").unwrap().directory.unwrap();
             assert_eq!(replica.state.denied_groups(directory) == [id], is_denied, "{rule}");
             assert_eq!(replica.state.denying(id).is_some(), is_denied, "{rule}");
         }

@@ -674,7 +674,7 @@ impl<'a> Asked<'a> {
             let tags = subject
                 .tags
                 .iter()
-                .map(|(name, values)| (name.clone(), texts(values.iter().map(|value| folded(value)))));
+                .map(|(name, values)| (name.clone(), texts(claims::widened(name, values).map(folded))));
             entities.push(
                 Entity::new_with_tags(named("User", WIDER), [], groups, tags)
                     .map_err(|error| failed(error.to_string()))?,

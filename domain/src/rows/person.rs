@@ -266,7 +266,12 @@ impl Group {
 
     /// `NAME` if the group is called `NAME (EXTERNAL_ID)`, which is how a sync tells groups of the same name apart.
     pub(crate) fn source_name(&self) -> Option<&str> {
-        self.display_name.strip_suffix(')')?.strip_suffix(self.external_id.as_str())?.strip_suffix(" (")
+        Self::without_id(&self.display_name, &self.external_id)
+    }
+
+    /// See [`Self::source_name`].
+    pub(crate) fn without_id<'a>(name: &'a str, external_id: &str) -> Option<&'a str> {
+        name.strip_suffix(')')?.strip_suffix(external_id)?.strip_suffix(" (")
     }
 }
 /// In the index, the kind of a name that a list has bound to a user.

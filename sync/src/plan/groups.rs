@@ -37,7 +37,7 @@ impl GroupPlan<'_> {
     pub fn keeps_members(&self, removals: Removals) -> bool {
         match removals {
             Removals::Apply => false,
-            Removals::KeepDenies => self.is_denied,
+            Removals::KeepDenies => self.is_denied && self.missing_member.is_some(),
             Removals::UsersOnly | Removals::Withhold => true,
         }
     }
@@ -116,7 +116,7 @@ fn assign_names(groups: &mut [GroupPlan<'_>], removals: Removals, warnings: &mut
         if let Some(Group { name, .. }) = group.listed.filter(|_| !naming.is_granted) {
             let failure = match &naming.name {
                 Some(current) => format!("cannot rename group `{current}` to `{name}`"),
-                None => format!("cannot create group `{name}`, so its members gain no access"),
+                None => format!("cannot create group `{name}`, enable its members or add them to permitted groups"),
             };
             warnings.push(format!("{failure}: the name is used by another group; rename one of them"));
         }

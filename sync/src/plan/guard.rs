@@ -40,7 +40,7 @@ impl Hold {
         let gone = plan.users.iter().filter(|user| user.has_vanished()).count();
         let removes_members = plan.groups.iter().any(|group| guarded(&group.remove) > 0);
         if gone == 0 && !removes_members {
-            return Self::of_missing_member(plan);
+            return Self::of_missing_members(plan).next();
         }
         if plan.users.iter().all(|user| user.listed.is_none()) {
             return Some(Self::Empty("users"));
@@ -63,12 +63,12 @@ impl Hold {
             let total = guarded(group.members());
             is_mass_removal(gone, total).then(|| Self::Members { group: group.name().to_owned(), gone, total })
         });
-        mass_removal.or_else(|| Self::of_missing_member(plan))
+        mass_removal.or_else(|| Self::of_missing_members(plan).next())
     }
 
     /// A rename must not lift a deny, even for a disabled user, who may be enabled again.
-    fn of_missing_member(plan: &Plan<'_>) -> Option<Self> {
-        plan.groups.iter().filter(|group| group.is_denied && !group.remove.is_empty()).find_map(|group| {
+    fn of_missing_members(plan: &Plan<'_>) -> impl Iterator<Item = Self> {
+        plan.groups.iter().filter(|group| group.is_denied && !group.remove.is_empty()).filter_map(|group| {
             Some(Self::MissingMember { group: group.name().to_owned(), member: group.missing_member?.to_owned() })
         })
     }
@@ -84,8 +84,22 @@ impl Hold {
         }
     }
 
+    /// The missing members that this hold does not mention, although its confirmation would lift their denies.
+    pub fn warnings(&self, plan: &Plan<'_>) -> Vec<String> {
+        Self::of_missing_members(plan).filter(|other| other != self).map(|other| other.to_string()).collect()
+    }
+
+    /// The changes that wait, in words.
+    pub fn pending(&self, plan: &Plan<'_>) -> impl Iterator<Item = String> {
+        let removals = self.proceeds_with().unwrap_or(Removals::Withhold);
+        self.steps().into_iter().flat_map(move |step| {
+            let waits = move |at: &usize| step.is_about_user() || plan.groups[*at].keeps_members(removals);
+            plan.targets(step).into_iter().filter(waits).flat_map(move |at| plan.describe(step, at))
+        })
+    }
+
     /// The steps that wait. Removals come first, because administrators see only the start of a long list.
-    pub fn steps(&self) -> Vec<Step> {
+    fn steps(&self) -> Vec<Step> {
         let removals: &[Step] = match self {
             Self::MissingMember { .. } => &[Step::RemoveDeniedMembers],
             Self::Members { .. } => &[Step::RemoveDeniedMembers, Step::RemoveMembers],

@@ -18,7 +18,7 @@ use users::UserPlan;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Removals {
     Apply,
-    /// Removes nobody from a denied group.
+    /// Removes nobody from a denied group that has a missing member.
     KeepDenies,
     /// Disables absent users, but removes no members.
     UsersOnly,
@@ -100,6 +100,11 @@ impl<'a> Plan<'a> {
             }
             Step::RemoveMembers | Step::RemoveDeniedMembers => {
                 failed.iter().flat_map(|&at| &self.groups[at].remove).copied().collect()
+            }
+            // The new name may be denied.
+            Step::RenameGroup => {
+                let groups = failed.iter().map(|&at| &self.groups[at]);
+                groups.flat_map(|group| group.members().iter().chain(&group.add)).copied().collect()
             }
             _ => return,
         };

@@ -239,6 +239,15 @@ fn a_user_joins_denied_groups_first_and_leaves_them_last_and_gains_nothing_after
 }
 
 #[test]
+fn a_failed_rename_keeps_the_groups_joiners_inactive() {
+    let stored = imported(&company(1));
+    let listing = Listing { groups: vec![group("s", "denied", &[0, 1])], ..company(2) };
+    let mut plan = Plan::new(&stored, &listing, Removals::Apply);
+    plan.fail(Step::RenameGroup, &[0]);
+    assert_eq!(plan.changes(&[Step::AddMembers, Step::Enable]).count(), 0);
+}
+
+#[test]
 fn the_members_of_a_group_that_cannot_be_created_only_lose_access() {
     let mut stored = imported_teams([&[0], &[], &[0], &[]]);
     for name in ["temps", "temps (t)"] {
@@ -251,15 +260,21 @@ fn the_members_of_a_group_that_cannot_be_created_only_lose_access() {
 }
 
 #[test]
-fn a_missing_member_holds_only_the_removals_from_denied_groups() {
-    let stored = imported_teams([&[0], &[], &[0], &[]]);
+fn a_missing_member_holds_only_the_removals_from_its_denied_groups() {
+    let stored = imported_teams([&[0], &[], &[0], &[1]]);
     let mut listing = teams([&[]; 4]);
     listing.groups[1].missing_member = Some("cn=old".into());
     assert_eq!(hold(&stored, &listing, "scope"), None);
     listing.groups[3].groups.push(1);
     let held = hold(&stored, &listing, "scope").unwrap();
     assert_eq!(held, Hold::MissingMember { group: "x".into(), member: "cn=old".into() });
-    assert_eq!(changes(&stored, &listing, held.proceeds_with().unwrap()), ["remove `u0` from group `a`"]);
+    assert_eq!(
+        changes(&stored, &listing, held.proceeds_with().unwrap()),
+        ["remove `u0` from group `a`", "remove `u1` from group `y`"]
+    );
+    let plan = Plan::new(&stored, &listing, Removals::Apply);
+    assert_eq!(Vec::from_iter(held.pending(&plan)), ["remove `u0` from group `x`"]);
+    assert_eq!(Hold::Scope.warnings(&plan), [held.to_string()]);
     let of = |stored: &Stored| digest(&Plan::new(stored, &listing, Removals::Apply), "scope", Some(&held));
     assert_eq!(of(&stored), of(&imported_teams([&[], &[], &[0], &[]])), "the next run holds the same plan");
     assert_ne!(of(&stored), of(&imported_teams([&[], &[], &[0, 1], &[]])));
