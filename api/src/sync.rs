@@ -148,6 +148,9 @@ pub struct PreviewUser {
 pub struct PreviewGroup {
     /// SCIM `id`; none for a new group.
     pub id: Option<String>,
+    /// SCIM `externalId` of a new group.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub external_id: String,
     /// SCIM `displayName`.
     pub name: String,
 }

@@ -129,7 +129,8 @@ fn preview(plan: &Plan<'_>, indices: &[usize]) -> SyncPreview {
                 && group.remove.binary_search(member).is_err()
             {
                 let id = group.stored.map(|it| it.revision.id.to_string());
-                users[at].groups.push(PreviewGroup { id, name: group.name().to_owned() });
+                let external_id = group.listed.filter(|_| id.is_none()).map(|it| it.id.clone()).unwrap_or_default();
+                users[at].groups.push(PreviewGroup { id, external_id, name: group.name().to_owned() });
             }
         }
     }

@@ -36,6 +36,7 @@ pub(super) fn create_in(draft: &mut Draft, directory: Id, fields: &GroupFields) 
         role: AdminRole::Unspecified as i32,
         users: Vec::new(),
         former_names: Vec::new(),
+        denied_names: Vec::new(),
         disabled: false,
         // Brokers create the groups of GitHub teams.
         is_local: !matches!(draft.actor.kind, ActorKind::Directory | ActorKind::Broker) && draft.state.has_version_4(),
@@ -88,6 +89,9 @@ pub(super) fn change_in(draft: &mut Draft, directory: Id, change: &ChangeGroup) 
     changed.version += 1;
     changed.modified_ms = draft.now_ms();
     let is_renamed = changed.display_name != group.display_name;
+    if (is_renamed || changed.external_id != group.external_id) && draft.state.has_version_4() {
+        changed.denied_names = draft.state.denied_names(&group);
+    }
     draft.emit(Event::GroupPut(changed));
     if !added.is_empty() || !removed.is_empty() {
         draft.emit(Event::MembersChanged(MembersChanged { group: Some(change.id), added, removed }));

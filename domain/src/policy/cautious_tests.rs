@@ -3,9 +3,9 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::command::{Actor, ApplyPut, Body, RaiseMinVersion};
+use crate::command::{Actor, ApplyPut, Body, ChangeGroup, GroupFields, RaiseMinVersion};
 use crate::name::Host;
-use crate::rows::Transport;
+use crate::rows::{Transport, User};
 use crate::segment::SegmentIndex;
 use crate::testing::{self, Replica};
 
@@ -136,15 +136,23 @@ fn case_gets_nobody_past_a_deny_and_nobody_a_permit() {
 }
 
 #[test]
-fn a_group_that_a_sync_has_qualified_is_denied_but_not_permitted_by_its_source_name() {
+fn a_qualified_or_renamed_group_is_denied_but_not_permitted_by_its_plain_name() {
     let mut cluster = Cluster::new(&[]).raised();
-    let members = cluster.replica.state.rows::<crate::rows::User>().map(|user| user.id()).collect();
-    let group = crate::command::GroupFields { display_name: "Temps (7)".into(), external_id: "7".into(), members };
-    cluster.replica.done(cluster.replica.directory(), Body::CreateGroup(group));
-    for clause in ["when", "unless"] {
-        cluster.apply(&format!("{{kind: Policy, name: no, deny: {{{clause}: {{attributes: {{groups: [Temps]}}}}}}}}"));
-        assert!(!cluster.allows("crm.internal:443", &Context::default()), "{clause}");
+    cluster.replica.done(cluster.replica.owner(), Body::RaiseMinVersion(RaiseMinVersion { version: 4 }));
+    let policy =
+        |clause: &str| format!("{{kind: Policy, name: no, deny: {{{clause}: {{attributes: {{groups: [temps]}}}}}}}}");
+    let members = cluster.replica.state.rows::<User>().map(|user| user.id()).collect();
+    let group = GroupFields { display_name: "new".into(), external_id: "7".into(), members };
+    let id = cluster.replica.done(cluster.replica.directory(), Body::CreateGroup(group))[0];
+    cluster.apply(&policy("when"));
+    assert!(cluster.allows("crm.internal:443", &Context::default()));
+    for name in ["Temps (7)", "interns", "guests"] {
+        let rename = ChangeGroup { id, display_name: Some(name.into()), ..ChangeGroup::default() };
+        cluster.replica.done(cluster.replica.directory(), Body::ChangeGroup(rename));
+        assert!(!cluster.allows("crm.internal:443", &Context::default()), "{name}");
     }
+    cluster.apply(&policy("unless"));
+    assert!(!cluster.allows("crm.internal:443", &Context::default()));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::{Context, Fact};
-use crate::rows::{Directory, Group, Login, User};
+use crate::rows::{Directory, Login, User};
 use crate::state::{State, Unnamed};
 
 /// The claim that has names or IDs of groups.
@@ -84,7 +84,7 @@ pub(super) fn groups(state: &State, user: &User, context: &Context) -> Option<Ve
     // Only the user of a policy's test has no directory.
     let are_all = match user.directory {
         Some(directory) => state.first_pushed_group(directory).is_some(),
-        None => state.has_version_4() || state.count_of::<Group>(crate::Id::default()) > 0,
+        None => state.has_version_4() || state.count_of::<crate::rows::Group>(crate::Id::default()) > 0,
     };
     if are_all {
         return Some(own.collect());
@@ -100,15 +100,7 @@ pub(super) fn groups(state: &State, user: &User, context: &Context) -> Option<Ve
     (claim.is_some() || !names.is_empty()).then_some(names)
 }
 
-/// The values of an attribute where it takes access away. There, a group `NAME (EXTERNAL_ID)` also counts as `NAME`.
-pub(super) fn widened<'a>(attribute: &str, values: &'a [String]) -> impl Iterator<Item = &'a str> + use<'a> {
-    // [`groups`] puts each group's external ID after its name.
-    let groups = if is_groups(attribute) { values } else { &[] };
-    let source_names = groups.windows(2).filter_map(|pair| Group::without_id(&pair[0], &pair[1]));
-    values.iter().map(String::as_str).chain(source_names)
-}
-
-fn is_groups(name: &str) -> bool {
+pub(super) fn is_groups(name: &str) -> bool {
     name.eq_ignore_ascii_case(GROUPS)
 }
 
@@ -140,7 +132,7 @@ mod tests {
     use super::*;
     use crate::RowChange;
     use crate::id::Id;
-    use crate::rows::Row;
+    use crate::rows::{Group, Row};
     use crate::state::Meta;
 
     #[test]

@@ -1,8 +1,10 @@
 //! Finds the groups whose members a policy may take access from.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
-use super::cautious::granting;
+use super::cautious::{folded, granting};
 use crate::rows::{Group, Policy, Reference};
 use crate::state::Shared;
 use crate::{Id, State};
@@ -22,6 +24,12 @@ impl State {
         let conditions: String = self.attribute_conditions(Effect::Denies).map(|(_, text)| text).collect();
         let is_denied = |group: &Group| self.denying_by_reference(group.id()).is_some() || mentions(&conditions, group);
         self.rows_of::<Group>(directory, 0).filter(is_denied).map(|group| group.id()).collect()
+    }
+
+    /// The names and IDs of a group that policies deny in the attribute `groups`, which a rename must not lift.
+    pub(crate) fn denied_names(&self, group: &Group) -> Vec<String> {
+        let conditions: String = self.attribute_conditions(Effect::Denies).map(|(_, text)| text).collect();
+        Vec::from_iter(BTreeSet::from_iter(mentioned(&conditions, group)))
     }
 
     fn denying_by_reference(&self, group: Id) -> Option<String> {
@@ -53,9 +61,12 @@ enum Effect {
 }
 
 fn mentions(conditions: &str, group: &Group) -> bool {
-    [group.display_name.as_str(), &group.external_id, group.source_name().unwrap_or_default()]
-        .into_iter()
-        .any(|name| !name.is_empty() && conditions.contains(&Value::from(name.to_lowercase()).to_string()))
+    mentioned(conditions, group).next().is_some()
+}
+
+fn mentioned(conditions: &str, group: &Group) -> impl Iterator<Item = String> {
+    let names = [group.display_name.as_str(), &group.external_id].into_iter().chain(group.aliases()).map(folded);
+    names.filter(move |name| !name.is_empty() && conditions.contains(&Value::from(name.as_str()).to_string()))
 }
 
 #[cfg(test)]

@@ -302,6 +302,9 @@ pub(super) struct Subject {
     /// IDs and names of the user's disabled groups. They are among `former_groups` instead of `groups`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disabled_groups: Vec<(Id, String)>,
+    /// Further values of the attribute `groups`, which count only where it takes access away.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub group_aliases: Vec<String>,
     /// The attributes of a person, or the claims that a workload has joined with.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tags: BTreeMap<String, Vec<String>>,
@@ -337,6 +340,7 @@ impl Subject {
             groups,
             former_groups: Vec::new(),
             disabled_groups: Vec::new(),
+            group_aliases: Vec::new(),
             tags: BTreeMap::new(),
             directory: String::new(),
             phone_applications: None,
@@ -385,7 +389,13 @@ impl Subject {
         if self.kind == "Workload" {
             self.tags.clone_from(&context.claims);
         } else if let Some(user) = (self.kind == "User").then(|| state.by_id::<rows::User>(self.id)).flatten() {
-            self.tags = claims::of(state, &user.at(context.now_ms), context, wanted);
+            let user = user.at(context.now_ms);
+            self.tags = claims::of(state, &user, context, wanted);
+            if state.has_version_4() && self.tags.keys().any(|name| claims::is_groups(name)) {
+                for group in state.groups_of(&user) {
+                    self.group_aliases.extend(group.aliases().map(str::to_owned));
+                }
+            }
         }
         self
     }
@@ -671,10 +681,10 @@ impl<'a> Asked<'a> {
         }));
         if !subject.tags.is_empty() || !subject.former_groups.is_empty() {
             let groups = subject.former_groups.iter().map(|&group| uid("Group", group));
-            let tags = subject
-                .tags
-                .iter()
-                .map(|(name, values)| (name.clone(), texts(claims::widened(name, values).map(folded))));
+            let tags = subject.tags.iter().map(|(name, values)| {
+                let aliases = subject.group_aliases.iter().filter(|_| claims::is_groups(name));
+                (name.clone(), texts(values.iter().chain(aliases).map(|value| folded(value))))
+            });
             entities.push(
                 Entity::new_with_tags(named("User", WIDER), [], groups, tags)
                     .map_err(|error| failed(error.to_string()))?,

@@ -250,6 +250,9 @@ pub struct Group {
     /// It counts only where a policy takes access away. Since version 4.
     #[prost(bool, tag = "21")]
     pub disabled: bool,
+    /// Names and IDs that its directory replaced while a policy denied them in the attribute `groups`. Since version 4.
+    #[prost(string, repeated, tag = "22")]
+    pub denied_names: Vec<String>,
     /// The users whom administrators have listed.
     #[prost(message, repeated, tag = "10")]
     pub users: Vec<Reference>,
@@ -264,14 +267,14 @@ impl Group {
         self.directory.is_some() && !self.is_local
     }
 
-    /// `NAME` if the group is called `NAME (EXTERNAL_ID)`, which is how a sync tells groups of the same name apart.
-    pub(crate) fn source_name(&self) -> Option<&str> {
-        Self::without_id(&self.display_name, &self.external_id)
+    /// Values that count in the attribute `groups` only where it takes access away.
+    pub(crate) fn aliases(&self) -> impl Iterator<Item = &str> {
+        self.denied_names.iter().map(String::as_str).chain(self.source_name())
     }
 
-    /// See [`Self::source_name`].
-    pub(crate) fn without_id<'a>(name: &'a str, external_id: &str) -> Option<&'a str> {
-        name.strip_suffix(')')?.strip_suffix(external_id)?.strip_suffix(" (")
+    /// `NAME` if the group is called `NAME (EXTERNAL_ID)`, which is how a sync tells groups of the same name apart.
+    pub(crate) fn source_name(&self) -> Option<&str> {
+        self.display_name.strip_suffix(')')?.strip_suffix(self.external_id.as_str())?.strip_suffix(" (")
     }
 }
 /// In the index, the kind of a name that a list has bound to a user.

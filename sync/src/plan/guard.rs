@@ -24,8 +24,8 @@ pub(crate) enum Hold {
     #[error("group `{group}` would lose {gone} of {total} active members")]
     Members { group: String, gone: usize, total: usize },
     #[error(
-        "denied group `{group}` would lose members, and lists `{member}`, which does not exist; if that is a member's \
-         old name, correct it in the source"
+        "denied group `{group}` would lose members, and it or a nested group lists `{member}`, which does not \
+         exist; if that is a member's old name, correct it in the source"
     )]
     MissingMember { group: String, member: String },
 }

@@ -4,7 +4,7 @@ use selvedge_api::config::ObjectChange;
 use selvedge_broker_audit::clipped;
 use selvedge_domain::State;
 use selvedge_domain::limits::GROUP_CHANGES_MAX;
-use selvedge_domain::rows::{AdminRole, Group, Policy, Reference};
+use selvedge_domain::rows::{AdminRole, Group};
 use selvedge_domain::spec::{Key, Kind};
 
 use super::unresolved;
@@ -40,9 +40,8 @@ pub(super) fn lifted_denies(before: &State, changed: &[ObjectChange]) -> Vec<Str
         .filter(|key| key.kind == Kind::Group);
     let warning = |key: Key| {
         let group = before.editable_groups(&key.name).pop().filter(|group| !before.members_of(group).is_empty())?;
-        let denies = |it: &Reference| it.denies && (it.id == group.id || it.namesakes.contains(&group.id()));
-        let policy = before.rows::<Policy>().find(|policy| policy.references.iter().any(denies))?;
-        Some(format!("without the group `{}`, policy `{}` no longer denies its members", key.name, policy.name))
+        let policy = before.denying(group.id())?;
+        Some(format!("without the group `{}`, policy `{policy}` no longer denies its members", key.name))
     };
     deleted.filter_map(warning).collect()
 }

@@ -2,7 +2,7 @@
 
 use selvedge_api::health::Finding;
 use selvedge_domain::enrolled::Enrolled;
-use selvedge_domain::rows::{EnrolKind, User};
+use selvedge_domain::rows::{Directory, EnrolKind, User};
 use selvedge_domain::{Id, State};
 
 use crate::Context;
@@ -19,8 +19,14 @@ pub(super) fn quarantined(state: &State) -> Option<Finding> {
         .map(|(kind, count)| format!("{count} {kind}{}", if count == 1 { "" } else { "s" }))
         .collect();
     let message = format!("quarantined after a restore, and denied until released (SE0421): {}", counts.join(", "));
+    let is_synced = users > 0 && state.rows::<Directory>().any(|directory| directory.sync.is_some());
+    let sync_first = if is_synced {
+        "give each directory sync a new token (`selvedge directory create NAME`) and let it run; "
+    } else {
+        ""
+    };
     let next = format!(
-        "disable or revoke everyone who lost access after the backup, then run `selvedge cluster release \
+        "{sync_first}disable or revoke everyone who lost access after the backup, then run `selvedge cluster release \
          --everything {}`",
         hex::encode(&cluster.cluster_id)
     );

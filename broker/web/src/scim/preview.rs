@@ -145,7 +145,8 @@ impl Trial<'_> {
             self.apply(rename(id, name))?;
             return Ok(Some(id));
         }
-        let created = self.apply(Body::CreateGroup(GroupFields { display_name: name, ..GroupFields::default() }))?;
+        let fields = GroupFields { display_name: name, external_id: group.external_id.clone(), members: Vec::new() };
+        let created = self.apply(Body::CreateGroup(fields))?;
         self.new_groups.extend(created.map(|id| (group.name.clone(), id)));
         Ok(created)
     }

@@ -102,6 +102,7 @@ async fn a_preview_follows_permits_and_denies_and_changes_nothing() {
     let preview = json!({ "users": [
         { "id": ann, "user_name": "ann", "active": true, "groups": [sales, { "id": temps, "name": "temps" }], "attributes": null },
         { "user_name": "bob", "active": true, "groups": [sales, { "name": "new" }], "attributes": {} },
+        { "user_name": "cat", "active": true, "groups": [sales, { "name": "temps (4)", "external_id": "4" }], "attributes": {} },
         { "user_name": "eve", "active": false, "groups": [sales], "attributes": {} },
     ] });
     let expected = json!([
