@@ -54,8 +54,8 @@ SHELL_SAMPLES = {"device": "ens5", "peer": "10.0.1.20", "own_interface": "eni-0a
 
 PLACEHOLDER = re.compile(r"\$\{([^}]+)\}")
 HEREDOC = re.compile(r"^cat >(\S+) <<('?)EOF\2\n(.*?)^EOF$", re.M | re.S)
-# `selvedge` as a program, not as the name of a user or as part of another name.
-COMMAND = re.compile(r"(?:^ *|`|/bin/)selvedge ([a-z][^\n`|;]*)", re.M)
+# `selvedge` as a program, not as the name of a user or as part of another name. The update unit calls it `$p`.
+COMMAND = re.compile(r"(?:(?:^ *|`|/bin/)selvedge|exec \$\$p) ([a-z][^\n`|;]*?)(?='?(?:[`|;]|$))", re.M)
 
 problems = []
 
