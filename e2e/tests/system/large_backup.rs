@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 const USERS_DEFAULT: usize = 100_000;
 /// Each directory is rate limited, with bursts of this size.
 const USERS_PER_DIRECTORY: usize = 5_000;
-const IN_FLIGHT: usize = 96;
+/// More would overload the broker, which then spends its time on shedding them.
+const IN_FLIGHT: usize = 16;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
 const RESTORE_DEADLINE: Duration = Duration::from_secs(300);
