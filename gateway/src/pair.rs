@@ -24,6 +24,8 @@ const FAILURES: u32 = 3;
 const COMMAND_INTERVAL: Duration = Duration::from_secs(10);
 /// Pause after the command has failed.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// Time for the other gateway to reconnect after both have lost their brokers. A takeover would reset its connections.
+const RECONNECT_GRACE: Duration = Duration::from_secs(5);
 
 pub(super) async fn watch(gateway: Arc<Gateway>) {
     let (mut failures, mut due, mut has_taken_over) = (0, Instant::now(), false);
@@ -43,8 +45,11 @@ pub(super) async fn watch(gateway: Arc<Gateway>) {
         }
         failures = FAILURES.min(failures + 1);
         // A firewall may only seem closed, as long as no packets of workloads come.
-        let is_unfit = gateway.drain.is_cancelled() || gateway.client.is_attached().is_err();
-        if failures < FAILURES || Instant::now() < due || is_unfit {
+        if gateway.drain.is_cancelled() || gateway.client.is_attached().is_err() {
+            due = Instant::now() + RECONNECT_GRACE;
+            continue;
+        }
+        if failures < FAILURES || Instant::now() < due {
             continue;
         }
         let ran = take_over(&pair.take_over).await;
