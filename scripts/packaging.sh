@@ -9,7 +9,7 @@ stop() {
   exit 1
 }
 
-# As in types/src/version.rs.
+# As in lib/types/src/version.rs.
 version_marker=selvedge-version= version_bytes_max=64
 
 # Only forms of semantic versions that dpkg and rpm put in the same order.

@@ -1,6 +1,6 @@
 //! `selvedge-client`, and the session library's example, against a real broker and connector.
 
-#[path = "../../session/examples/request.rs"]
+#[path = "../../lib/session/examples/request.rs"]
 #[allow(dead_code, reason = "its `main` only parses arguments")]
 mod example;
 

@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-const CRATES: [&str; 6] = ["types", "proto", "link", "connector", "session", "client"];
+const CRATES: [&str; 6] = ["lib/types", "proto", "lib/link", "connector", "lib/session", "client"];
 
-const FOLDERS: [&str; 4] = ["proto/src/os", "link/src/os", "session/src/os", "client/src/os"];
+const FOLDERS: [&str; 4] = ["proto/src/os", "lib/link/src/os", "lib/session/src/os", "client/src/os"];
 
 const SIGNS: [&str; 25] = [
     "target_os",

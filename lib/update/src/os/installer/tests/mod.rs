@@ -169,7 +169,7 @@ fn a_request_that_does_not_count_is_removed_without_a_result() {
 
 #[test]
 fn the_path_unit_watches_every_request_and_the_journal() {
-    let unit = include_str!("../../../../../deploy/systemd/selvedge-update.path");
+    let unit = include_str!("../../../../../../deploy/systemd/selvedge-update.path");
     let machine = Machine::requesting(NEW);
     let requests = ROLES.map(|role| machine.installation.inbox(role).join(REQUEST));
     for path in requests.into_iter().chain([machine.installer().journal()]) {
