@@ -7,13 +7,17 @@ use clap::{Parser, Subcommand};
 use selvedge_proto::identity::Pin;
 
 use crate::api::Read;
-use crate::command::{
-    agent, app, apply, audit, backup, broker, channel, cluster, connector, context, device, directory, discover,
-    events, explain, flows, gateway, group, health, import, join_rule, keys, kubernetes, login, policy, portal,
-    receiver, request, revision, revoke, session, status, suggest, user, workload,
+use crate::command::audit::{self, channel, events, flows, receiver};
+use crate::command::cluster::{self, backup, broker, health};
+use crate::command::machines::{
+    agent, connector, device, gateway, join_rule, kubernetes, portal, revoke, session, workload,
 };
+use crate::command::people::{directory, group, keys, login, request, user};
+use crate::command::policy::{self, app, apply, discover, explain, import, revision, suggest};
+use crate::command::{context, status};
+
 #[cfg(feature = "broker")]
-use crate::command::{chaos, config};
+use crate::command::cluster::{chaos, config};
 use crate::context::{Context, Contexts, Token};
 use crate::{hint, install, telemetry};
 
@@ -156,10 +160,10 @@ pub enum Command {
     Backup(backup::Command),
     /// Show every machine's version, and roll out a new one
     #[command(aliases = ["updates", "upgrade"])]
-    Update(crate::command::update::Args),
+    Update(crate::command::machines::update::Args),
     /// Show, renew or rotate the certificate authority (CA)
     #[command(subcommand)]
-    Ca(crate::command::ca::Command),
+    Ca(crate::command::cluster::ca::Command),
     /// Manage connectors, which run next to private applications
     #[command(subcommand, alias = "connectors")]
     Connector(connector::Command),
@@ -185,10 +189,10 @@ pub enum Command {
     JoinRule(join_rule::Command),
     /// Let team leads manage their own applications
     #[command(subcommand, alias = "delegate")]
-    Delegation(crate::command::delegation::Command),
+    Delegation(crate::command::people::delegation::Command),
     /// Set the name, logo and help contact that users see
     #[command(subcommand, aliases = ["organization", "org"])]
-    Organisation(crate::command::organisation::Command),
+    Organisation(crate::command::cluster::organisation::Command),
     /// Publish Services or form a cluster, from inside a pod
     #[command(subcommand)]
     Kubernetes(kubernetes::Command),
@@ -214,7 +218,7 @@ pub enum Command {
     /// Delete a configuration object
     Delete(apply::Delete),
     /// Rename a group, application or application group
-    Rename(crate::command::lifecycle::RenameObject),
+    Rename(crate::command::policy::lifecycle::RenameObject),
     /// Show the configuration history, or roll back a change
     #[command(subcommand, alias = "revisions")]
     Revision(revision::Revision),
@@ -262,7 +266,7 @@ pub enum Command {
     Device(device::Command),
     /// Let phones and tablets connect with the WireGuard app
     #[command(subcommand, alias = "phones")]
-    Phone(crate::command::phone::Command),
+    Phone(crate::command::machines::phone::Command),
     /// Manage SIEM destinations for the audit log
     #[command(subcommand, alias = "receivers")]
     Receiver(receiver::Command),

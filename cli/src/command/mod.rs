@@ -1,86 +1,13 @@
 //! One file per group of commands.
 
-pub mod account;
-mod activity;
-pub mod agent;
-pub mod app;
-pub mod apply;
 pub mod audit;
-pub mod backup;
-pub mod broker;
-#[cfg(feature = "broker")]
-mod broker_run;
-pub mod bulk;
-pub mod ca;
-pub mod channel;
-#[cfg(feature = "broker")]
-pub mod chaos;
 pub mod cluster;
-#[cfg(feature = "broker")]
-pub mod config;
-pub mod connector;
 pub mod context;
-pub mod delegation;
-pub mod device;
-pub mod directory;
-mod directory_sync;
-pub mod discover;
-#[cfg(feature = "broker")]
-pub mod doctor;
-mod end_date;
-pub mod events;
-pub mod explain;
-pub mod flows;
-#[cfg(feature = "broker")]
-mod form;
-pub mod gateway;
-pub mod group;
-pub mod health;
-pub mod identity;
-pub mod import;
-pub mod invitations;
-pub mod join_rule;
-pub mod keys;
-pub mod kubernetes;
-pub mod lifecycle;
-pub mod lines;
-pub mod login;
-pub mod machine;
-pub mod made;
-#[cfg(feature = "broker")]
-pub mod member;
-mod object;
-pub mod organisation;
-pub mod phone;
+pub(crate) mod machines;
+pub(crate) mod people;
 pub mod policy;
-mod policy_rules;
-pub mod portal;
-pub mod portal_token;
-mod query;
-mod readmit;
-pub mod receiver;
-pub mod release;
-mod report;
-pub mod request;
-#[cfg(feature = "broker")]
-pub mod rescue;
-#[cfg(feature = "broker")]
-pub mod restore;
-mod review;
-pub mod revision;
-pub mod revoke;
 pub mod runbook;
-mod service;
-pub mod session;
-mod signers;
-mod simulate;
 pub mod status;
-pub mod suggest;
-pub mod update;
-pub mod user;
-#[cfg(feature = "broker")]
-pub mod verify;
-pub mod workload;
 
 use std::process::ExitCode;
 
@@ -92,6 +19,17 @@ use tracing::level_filters::LevelFilter;
 use crate::api::Client;
 use crate::args::{Args, Command, Global};
 use crate::{grammar, install, output};
+use audit::{channel, events, flows, receiver};
+#[cfg(feature = "broker")]
+use cluster::chaos;
+#[cfg(feature = "broker")]
+use cluster::config;
+use cluster::{backup, broker, ca, health, organisation};
+use machines::{
+    agent, connector, device, gateway, join_rule, kubernetes, phone, portal, revoke, service, session, update, workload,
+};
+use people::{delegation, directory, group, keys, login, request, user};
+use policy::{app, apply, discover, explain, import, revision, suggest};
 
 /// Runs the command from the command line.
 pub async fn run(args: Args) -> anyhow::Result<ExitCode> {

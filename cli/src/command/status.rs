@@ -11,7 +11,8 @@ use selvedge_domain::spec::Kind;
 use serde::Serialize;
 use serde_json::json;
 
-use super::{cluster, health, object};
+use super::cluster::{self, health};
+use super::policy::object;
 use crate::api::Client;
 use crate::args::{Global, no_cluster};
 use crate::{install, output};

@@ -17,9 +17,9 @@ use super::files::Files;
 use super::join::{Certificate, Place};
 use super::service::{Service, has_systemd};
 use super::token::JoinToken;
-use crate::command::app::create::DEFAULT_REGION;
-use crate::command::keys::Kind;
-use crate::command::member::join_with;
+use crate::command::cluster::member::join_with;
+use crate::command::people::keys::Kind;
+use crate::command::policy::app::create::DEFAULT_REGION;
 use crate::output;
 
 const PORT_DEFAULT: u16 = 443;

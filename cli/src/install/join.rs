@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use super::files::Files;
 use super::service::Service;
 use super::token::{Failure, JoinToken};
-use crate::command::keys::Kind;
+use crate::command::people::keys::Kind;
 use crate::output;
 
 /// Length of each half of an enrolment secret.

@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::files::Files;
 use super::join;
 use super::service::Service;
-use crate::command::keys::Kind;
+use crate::command::people::keys::Kind;
 use crate::command::warn;
 use crate::output;
 

@@ -9,7 +9,7 @@ use selvedge_link::state::{self, Lock, State};
 
 use super::files::Files;
 use super::service::Service;
-use crate::command::keys::Kind;
+use crate::command::people::keys::Kind;
 use crate::command::warn;
 use crate::output;
 

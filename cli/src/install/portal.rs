@@ -8,7 +8,7 @@ use selvedge_proto::text_file;
 use serde_json::{Value, json};
 
 use super::service::{Service, has_systemd, run};
-use crate::command::keys::Kind;
+use crate::command::people::keys::Kind;
 
 /// Installs the built-in portal, unless this machine has had a portal. The cluster works without it.
 #[cfg(feature = "broker")]

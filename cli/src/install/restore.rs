@@ -22,11 +22,12 @@ use super::service::{Service, has_systemd, run};
 use super::setup::save_context;
 use super::welcome::invite_owner;
 use crate::api::Client;
-use crate::command::app::create::DEFAULT_GROUP;
-use crate::command::backup::recovery::unpack;
-use crate::command::keys::Kind;
-use crate::command::restore::{changes_to_repeat, show_changes_to_repeat};
-use crate::command::{machine, warn};
+use crate::command::cluster::backup::recovery::unpack;
+use crate::command::cluster::restore::{changes_to_repeat, show_changes_to_repeat};
+use crate::command::machines::machine;
+use crate::command::people::keys::Kind;
+use crate::command::policy::app::create::DEFAULT_GROUP;
+use crate::command::warn;
 use crate::output;
 
 const CONFIG_DIR: &str = "/etc/selvedge";

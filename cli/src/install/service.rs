@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 
 use super::files::write_public;
-use crate::command::keys::Kind;
+use crate::command::people::keys::Kind;
 use crate::output;
 
 /// Where the units expect the program.

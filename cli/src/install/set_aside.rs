@@ -9,7 +9,7 @@ use selvedge_broker::node;
 use selvedge_storage::{DataDir, inspect};
 
 use super::service::Service;
-use crate::command::keys::Kind;
+use crate::command::people::keys::Kind;
 
 /// A data directory that was moved away.
 pub struct SetAside {

@@ -9,7 +9,7 @@ use selvedge_domain::rows::EnrolKind;
 use selvedge_link::enrol::{self, Secret};
 use selvedge_proto::https;
 
-use crate::command::keys::Kind;
+use crate::command::people::keys::Kind;
 use crate::command::warn;
 
 #[derive(Debug)]

@@ -4,106 +4,13 @@
 //! force. Behaviour for an existing input may change only behind a check of [`State::version`], so that brokers of both
 //! versions continue as one cluster until `RaiseMinVersion` confirms that all of them support the new one.
 
-mod access;
-mod account;
-#[cfg(test)]
-mod account_tests;
-mod address;
-mod agent;
-mod alert;
-mod apply;
-mod approval;
-mod availability;
-mod bar;
-mod ca;
-#[cfg(test)]
-mod ca_tests;
-mod channel;
-mod checkpoint;
-mod claims;
-mod cluster;
-mod delegation;
-mod delete;
-#[cfg(test)]
-mod delete_tests;
-mod directory;
-mod disabling;
-mod end_date;
-mod enrol;
-#[cfg(test)]
-mod enrol_tests;
-mod ephemeral;
-mod epoch;
-mod forget;
-mod former_names;
-mod github;
-#[cfg(test)]
-mod github_tests;
-mod group;
-mod invitation_mail;
-mod invitations;
-mod join_rule;
-#[cfg(test)]
-mod join_tests;
-mod leaver;
-#[cfg(test)]
-mod lifecycle_tests;
-mod lifetime;
-mod local;
-mod local_group;
-mod login;
-#[cfg(test)]
-mod login_tests;
-mod maker;
-mod managed;
-#[cfg(test)]
-mod namesake_tests;
-mod namesakes;
-mod organisation;
-mod passkey;
-mod phone;
-#[cfg(test)]
-mod phone_tests;
-mod portal;
-mod portal_token;
-mod posture;
-#[cfg(test)]
-mod posture_tests;
-mod provider_logout;
-mod publish;
-mod readmission;
-mod reference;
-mod remember;
-#[cfg(test)]
-mod remember_tests;
-mod rename;
-#[cfg(test)]
-mod rescue_tests;
-#[cfg(test)]
-mod restored_tests;
-#[cfg(test)]
-mod restriction_tests;
-mod retire;
-mod revision;
-mod rewind;
-#[cfg(test)]
-mod role_tests;
-mod rollback;
-mod secret;
-mod session;
-mod sighting;
-mod sign_out;
-mod site;
-mod sync;
+pub(crate) mod audit;
+pub(crate) mod cluster;
+pub(crate) mod machines;
+pub(crate) mod people;
+pub(crate) mod policy;
 #[cfg(test)]
 pub(crate) mod tests;
-mod theft;
-mod update;
-mod upgrade;
-mod user;
-mod user_list;
-mod web_application;
-mod web_certificate;
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -118,14 +25,22 @@ use crate::limits::{JOURNAL_MARK_EVERY, Limit, MEMBERS_ROW_MAX};
 use crate::permission::Permission;
 use crate::rows::{self, Members, Row};
 use crate::state::{Changes, IndexKey, JournalRow, Meta, RowChange, State, Table};
-
-pub(crate) use epoch::begin_epoch;
-pub use epoch::{BeginEpoch, Beyond};
-pub use login::REFRESH_TOKEN;
-
-pub use publish::Publication;
-pub(crate) use remember::Memory;
-use remember::forget_all;
+use audit::alert;
+pub(crate) use cluster::epoch::begin_epoch;
+pub use cluster::epoch::{BeginEpoch, Beyond};
+pub(crate) use cluster::remember::Memory;
+use cluster::remember::forget_all;
+use cluster::{ca, checkpoint, epoch, forget, rewind, secret, theft, web_certificate};
+use machines::{
+    agent, availability, delete, enrol, ephemeral, phone, posture, readmission, retire, session, sighting, update,
+};
+pub use people::login::REFRESH_TOKEN;
+use people::{
+    access, account, bar, end_date, group, invitation_mail, invitations, leaver, local, login, maker, passkey,
+    portal_token, provider_logout, sign_out, sync, user,
+};
+pub use policy::publish::Publication;
+use policy::{address, apply, approval, portal, publish};
 
 /// The newest rules version that this build supports.
 pub const VERSION: u32 = if cfg!(feature = "next") { 5 } else { 4 };

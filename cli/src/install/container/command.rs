@@ -10,7 +10,7 @@ use selvedge_client::up::Running;
 use selvedge_proto::{http_client, text_file};
 
 use super::volume::{self, RECOVERY_KEY, ROOT_KEY, Volume};
-use crate::command::keys::Kind;
+use crate::command::people::keys::Kind;
 use crate::{NO, output};
 
 pub(super) const READY_TIMEOUT: Duration = Duration::from_secs(3);

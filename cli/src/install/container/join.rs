@@ -18,7 +18,7 @@ use super::command::default_health;
 use super::volume::{self, Volume};
 use super::{OFFERED_TOKEN, POLL, retry};
 use crate::args::{Args, Global};
-use crate::command::keys::Kind;
+use crate::command::people::keys::Kind;
 use crate::command::warn;
 use crate::install::JoinToken;
 use crate::install::join::{Join, check_config, enrol_in};

@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 
 use super::setup::{TOKEN_OFFERED, UNFINISHED};
 use super::volume::{self, Volume};
-use crate::command::backup::recovery::unpack;
-use crate::command::keys::Kind;
-use crate::command::restore::show_changes_to_repeat;
+use crate::command::cluster::backup::recovery::unpack;
+use crate::command::cluster::restore::show_changes_to_repeat;
+use crate::command::people::keys::Kind;
 use crate::command::warn;
 use crate::install::setup::{Setup, save_context};
 use crate::output;

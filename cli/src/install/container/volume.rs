@@ -9,7 +9,7 @@ use selvedge_link::state::identity_path;
 use selvedge_proto::{private_file, text_file};
 use serde_json::{Value, json};
 
-use crate::command::keys::Kind;
+use crate::command::people::keys::Kind;
 
 pub(super) const ROOT_KEY: &str = "root.key";
 pub(super) const RECOVERY_KEY: &str = "recovery.key";

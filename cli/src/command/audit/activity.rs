@@ -1,0 +1,78 @@
+//! `selvedge audit activity`: the figures behind the console's charts.
+
+use std::process::ExitCode;
+
+use selvedge_api::Verbatim;
+use selvedge_api::activity::{Activity, Step};
+
+use crate::api::Client;
+use crate::command::warn;
+use crate::{NO, output};
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// Only this application, by name, URL or HOST:PORT
+    #[arg(long, group = "subject")]
+    app: Option<String>,
+    /// Only this connector, by name or ID
+    #[arg(long, group = "subject")]
+    connector: Option<String>,
+    /// Only this user, by name or ID
+    #[arg(long, group = "subject")]
+    user: Option<String>,
+    /// Only this workload, by name or ID
+    #[arg(long, group = "subject")]
+    workload: Option<String>,
+    /// How far to look back
+    #[arg(long, value_parser = ["day", "week", "month"], default_value = "week")]
+    period: String,
+    /// Print JSON, including intervals without activity
+    #[arg(long)]
+    json: bool,
+}
+
+pub async fn run(client: &Client, args: Args) -> anyhow::Result<ExitCode> {
+    let Args { app, connector, user, workload, period, json } = args;
+    let given = [
+        ("application", crate::command::policy::app::target::name(client, app).await?),
+        ("connector", connector),
+        ("user", user),
+        ("workload", workload),
+        ("period", Some(period)),
+    ];
+    let query: Vec<_> = given.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
+    let activity: Verbatim<Activity> = client.read("/api/v1/activity", &query).await?;
+    if json { output::json(&activity) } else { print(&activity) }?;
+    if activity.missing.is_empty() {
+        return Ok(ExitCode::SUCCESS);
+    }
+    warn(format_args!("incomplete: the counts of {} are missing", activity.missing.join(", ")));
+    Ok(ExitCode::from(NO))
+}
+
+fn print(activity: &Activity) -> anyhow::Result<()> {
+    let row = |from: String, it: &Step| {
+        let [p50, p95] = [it.setup_p50_us, it.setup_p95_us].map(|us| us.map(|us| format!("{:.1} ms", us as f64 / 1e3)));
+        output::cells![
+            from,
+            it.sessions,
+            it.denials,
+            it.failures,
+            p50,
+            p95,
+            if it.synthetic { "synthetic" } else { "" }
+        ]
+    };
+    let steps = activity.steps.iter().filter(|it| it.sessions + it.denials + it.failures > 0);
+    let rows = steps.map(|it| row(output::moment(it.from_ms), it)).chain([row("total".to_owned(), &activity.total)]);
+    output::table(&["from", "sessions", "denials", "failures", "set-up p50", "set-up p95", ""], rows)?;
+    if activity.marks.is_empty() {
+        return Ok(());
+    }
+    output::line("")?;
+    let marks = activity
+        .marks
+        .iter()
+        .map(|it| output::cells![output::moment(it.at_ms), if it.incident { "incident" } else { "change" }, it.text]);
+    output::table(&["time", "kind", "what"], marks)
+}

@@ -1,0 +1,88 @@
+//! `selvedge organisation`
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::Context as _;
+use selvedge_api::config::ApplyRequest;
+use selvedge_domain::logo;
+use selvedge_domain::spec::{Kind, Object, Organisation};
+
+use crate::args::Global;
+use crate::command::policy::object::{self, Change};
+use crate::{objects, output};
+
+const NOT_SET: &str = "no organisation is set: run `selvedge organisation set --name NAME`";
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Change the name, logo or help contact; the others stay as they are
+    Set(Set),
+    /// Show the organisation
+    Show {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Remove the name, logo and help contact
+    Delete(Change),
+}
+
+#[derive(Debug, clap::Args)]
+#[group(skip)]
+pub struct Set {
+    /// The name that users see
+    #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    name: Option<String>,
+    /// A PNG, JPEG, WebP or SVG image of at most 64 KiB; an empty value removes the logo
+    #[arg(long, value_name = "FILE")]
+    logo: Option<String>,
+    /// An e-mail address, an https URL or a line of text; an empty value removes the contact
+    #[arg(long, value_name = "TEXT")]
+    help_contact: Option<String>,
+    #[command(flatten)]
+    change: Change,
+}
+
+pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+    let client = crate::command::client(global)?;
+    let mut list = object::list(&client, Kind::Organisation).await?;
+    let stored = list.objects.pop();
+    let request = ApplyRequest { expect_revision: Some(list.revision), ..ApplyRequest::default() };
+    match command {
+        Command::Set(set) => {
+            let objects = vec![Object::Organisation(set.changed(stored)?)];
+            set.change.apply(&client, ApplyRequest { objects, ..request }).await
+        }
+        Command::Delete(change) => {
+            let deletes = vec![stored.context(NOT_SET)?.key()];
+            change.apply(&client, ApplyRequest { deletes, ..request }).await
+        }
+        Command::Show { json } => {
+            let object = stored.context(NOT_SET)?;
+            if json {
+                output::json(&objects::json(&object)?)?;
+            } else {
+                output::line(logo::abridged(&objects::yaml(&object)?).trim_end())?;
+            }
+            Ok(ExitCode::SUCCESS)
+        }
+    }
+}
+
+impl Set {
+    fn changed(&self, stored: Option<Object>) -> anyhow::Result<Organisation> {
+        let old = match stored {
+            Some(Object::Organisation(old)) => old,
+            _ if self.name.is_none() => anyhow::bail!("the organisation has no name yet: add `--name NAME`"),
+            _ => Organisation { name: "default".to_owned(), ..Organisation::default() },
+        };
+        let logo = match self.logo.as_deref() {
+            None => old.logo,
+            Some("") => String::new(),
+            Some(path) => objects::image(Path::new(path))?,
+        };
+        let display_name = self.name.clone().unwrap_or(old.display_name);
+        Ok(Organisation { name: old.name, display_name, help: self.help_contact.clone().unwrap_or(old.help), logo })
+    }
+}

@@ -1,0 +1,122 @@
+//! `selvedge device`
+
+use std::process::ExitCode;
+
+use selvedge_api::Verbatim;
+use selvedge_api::machines::{DeviceList, DeviceView};
+use selvedge_api::posture::PostureView;
+
+use super::{machine, revoke};
+use crate::args::Global;
+use crate::command::people::identity::{Which, set};
+use crate::command::people::keys::{self, Kind};
+use crate::lookup::{self, Show};
+use crate::output;
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// List devices
+    List {
+        /// Only devices of this user
+        #[arg(long)]
+        user: Option<String>,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Show a device
+    Show(Show),
+    #[command(flatten)]
+    Code(keys::Code),
+    /// Revoke a device and remove it from the list; its user can still sign in and enrol it again
+    #[command(mut_arg("force", |arg| arg.hide(true)))]
+    Delete(machine::Delete),
+    /// Disable a device until it is enabled again, and close its sessions
+    Disable(Which),
+    /// Enable a device that was disabled
+    Enable(Which),
+    /// Permanently revoke a lost or stolen device, and close its sessions
+    Revoke(Which),
+    /// Show a device's posture, and which posture checks it passes
+    Posture(Show),
+    /// Import device posture from the CSV or JSON export of an MDM or EDR system
+    Report(super::report::Report),
+}
+
+pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+    match command {
+        Command::List { user, json } => list(user, json, global).await,
+        Command::Show(show) => show.run::<DeviceView>(global).await,
+        Command::Code(command) => keys::code(command, global).await,
+        Command::Delete(args) => {
+            machine::delete::<DeviceView>(Kind::Device, machine::Delete { force: true, ..args }, global).await
+        }
+        Command::Disable(which) => set("device", "disable", which, global).await,
+        Command::Enable(which) => set("device", "enable", which, global).await,
+        Command::Revoke(which) => revoke::run(Kind::Device, which, global).await,
+        Command::Posture(Show { name, json }) => posture(&name, json, global).await,
+        Command::Report(report) => super::report::run(report, global).await,
+    }
+}
+
+async fn list(user: Option<String>, as_json: bool, global: &Global) -> anyhow::Result<ExitCode> {
+    let query = Vec::from_iter(user.map(|user| ("user", user)));
+    let answer: Verbatim<DeviceList> = crate::command::client(global)?.read("/api/v1/devices", &query).await?;
+    let row = |it: &DeviceView| {
+        let last_seen = it.last_seen_ms.map(|ms| output::moment(ms / 1_000 * 1_000));
+        let mut cells = output::cells![it.id, it.name, it.user, it.login, it.revoked, it.disabled, it.held];
+        let client = match it.phone_problem() {
+            Some(problem) => Some(format!("WireGuard ({problem})")),
+            None if it.phone.is_some() => Some("WireGuard".to_owned()),
+            None => it.client_version.clone(),
+        };
+        cells.extend(output::cells![it.system, client, it.serial, last_seen]);
+        cells
+    };
+    let headers = [
+        "id",
+        "name",
+        "user",
+        "signed in",
+        "revoked",
+        "disabled",
+        "quarantined",
+        "system",
+        "client",
+        "serial",
+        "last seen",
+    ];
+    output::list(&answer, &headers, row, as_json)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn posture(name: &str, as_json: bool, global: &Global) -> anyhow::Result<ExitCode> {
+    let client = crate::command::client(global)?;
+    let id = lookup::id::<DeviceView>(&client, name, &[]).await?;
+    let answer: Verbatim<PostureView> = client.read(&format!("/api/v1/devices/{id}/posture"), &[]).await?;
+    if as_json {
+        output::json(&answer)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let mut text = String::new();
+    let mut put = |name: &str, value: String| text.push_str(&format!("{name:<12}{}\n", output::clean(&value)));
+    put("device", format!("{} ({})", output::cell(&answer.name), output::cell(&answer.device)));
+    for profile in &answer.satisfied {
+        put("satisfied", profile.clone());
+    }
+    for profile in &answer.unsatisfied {
+        put("unsatisfied", format!("{}: {}", profile.profile, profile.lacks.join("; ")));
+    }
+    for report in &answer.reports {
+        let at = output::moment(report.at_ms);
+        put("reported", format!("by {} at {at}", output::cell(&report.source)));
+        for (name, value) in &report.facts {
+            put("", format!("{name}: {}", output::cell(value)));
+        }
+    }
+    if answer.reports.is_empty() {
+        put("reported", "nothing yet".to_owned());
+    }
+    output::line(text.trim_end())?;
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,160 @@
+//! `selvedge group`
+
+use std::process::ExitCode;
+
+use anyhow::ensure;
+use reqwest::Method;
+use selvedge_api::access::Role;
+use selvedge_api::people::{self, GroupList, GroupView, UserList};
+use selvedge_domain::name::is_invisible;
+use selvedge_domain::spec::{Group, Kind, Object};
+
+use super::account;
+use super::identity::{Filter, Which, say_if_more};
+use crate::api::{Client, Wait};
+use crate::args::Global;
+use crate::command::policy::{lifecycle, object};
+use crate::lookup::{self, Show};
+use crate::output;
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// List groups
+    List(Filter),
+    /// Show a group and its members
+    #[command(alias = "members")]
+    Show(Show),
+    /// Create a local group
+    Create {
+        /// Name of the group
+        name: String,
+        /// A member; may be repeated
+        #[arg(long, alias = "member", value_delimiter = ',')]
+        user: Vec<String>,
+        #[command(flatten)]
+        change: object::Change,
+    },
+    /// Rename a local group; policies follow, and sessions stay open
+    Rename(lifecycle::Rename),
+    /// Stop a local group from granting access; deny rules still apply
+    Disable(lifecycle::Disable),
+    /// Enable a disabled group
+    Enable(lifecycle::Disable),
+    /// Delete a local group
+    Delete(lifecycle::Delete),
+    /// Add a user to a local group
+    #[command(alias = "add-user")]
+    AddMember(Member),
+    /// Remove a user from a local group
+    #[command(alias = "remove-user")]
+    RemoveMember(Member),
+    /// Give the members of a group an administrator role
+    Role {
+        /// Name or ID of the group
+        group: String,
+        /// `auditor` (reads everything except secrets), `helpdesk` (also disables and enables users and devices),
+        /// `enroller` (creates codes and join tokens), `admin` (changes policies, identities and join tokens) or `none`
+        #[arg(value_enum, hide_possible_values = true)]
+        role: GroupRole,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+#[command(mut_arg("name", |arg| arg.value_name("USER")))]
+pub struct Member {
+    /// Name or ID of the group
+    group: String,
+    #[command(flatten)]
+    user: Which,
+}
+
+/// Roles that a group can have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum GroupRole {
+    None,
+    Auditor,
+    Helpdesk,
+    Enroller,
+    Admin,
+}
+
+pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+    let client = crate::command::client(global)?;
+    match command {
+        Command::List(filter) => list(&client, filter).await,
+        Command::Show(Show { name, json }) => {
+            let group = lookup::group(&client, &name).await?;
+            let query = [("group", group.id.clone())];
+            let members =
+                crate::command::pages(&client, "/api/v1/users", &query, |page: &UserList| page.next.clone()).await?;
+            let names = members.users.iter().map(|it| match it.membership_ends.get(&group.unique_name) {
+                Some(at_ms) if !json => format!("{} (until {})", it.user_name, output::moment(*at_ms)),
+                _ => it.user_name.clone(),
+            });
+            output::details(&group.with("users", Vec::from_iter(names)), json)?;
+            Ok(ExitCode::SUCCESS)
+        }
+        Command::Create { name, user, change } => {
+            ensure!(!name.contains([',', ';']), "`{name}` looks like several groups: create one at a time");
+            ensure!(!name.contains(is_invisible), "the name has an invisible character: type it instead of pasting it");
+            ensure!(lookup::groups(&client, &name).await?.is_empty(), "group `{name}` already exists");
+            object::create(&client, Object::Group(Group { name, users: user, ..Default::default() }), change).await
+        }
+        Command::Rename(args) => args.run(Kind::Group, global).await,
+        Command::Disable(args) => args.run(Kind::Group, true, global).await,
+        Command::Enable(args) => args.run(Kind::Group, false, global).await,
+        Command::Delete(mut args) => {
+            args.object.name = local_name(&client, &args.object.name).await?;
+            args.run(Kind::Group, global).await
+        }
+        Command::AddMember(Member { group, user }) => {
+            let add = vec![local_name(&client, &group).await?];
+            account::run(account::Command::Groups { add, like: None, remove: Vec::new(), which: user }, global).await
+        }
+        Command::RemoveMember(Member { group, user }) => {
+            let remove = vec![local_name(&client, &group).await?];
+            account::run(account::Command::Groups { add: Vec::new(), like: None, remove, which: user }, global).await
+        }
+        Command::Role { group, role, json } => {
+            let role = match role {
+                GroupRole::None => None,
+                GroupRole::Auditor => Some(Role::Auditor),
+                GroupRole::Helpdesk => Some(Role::Helpdesk),
+                GroupRole::Enroller => Some(Role::Enroller),
+                GroupRole::Admin => Some(Role::Admin),
+            };
+            let body = people::GroupRole { group: lookup::group(&client, &group).await?.id.clone(), role };
+            let answer = client.change(Method::POST, "/api/v1/groups/role", &body, Wait::Committed).await?;
+            crate::command::changed(&answer, "role changed", json)
+        }
+    }
+}
+
+async fn list(client: &Client, Filter { name, json }: Filter) -> anyhow::Result<ExitCode> {
+    let answer =
+        crate::command::pages(client, "/api/v1/groups", &[("name", name)], |page: &GroupList| page.next.clone())
+            .await?;
+    let row = |it: &GroupView| {
+        // Earlier brokers send no unique name.
+        let name = if it.unique_name.is_empty() { &it.display_name } else { &it.unique_name };
+        let directory = if it.created_here && it.directory.is_empty() { "local" } else { &it.directory }.to_owned();
+        let status = if it.disabled { "disabled" } else { "enabled" }.to_owned();
+        output::cells![it.id, *name, directory, it.members, it.role, status]
+    };
+    output::list(&answer, &["id", "name", "directory", "members", "role", "status"], row, json)?;
+    say_if_more(answer.more && !json)
+}
+
+/// The name under which a group can be changed here.
+async fn local_name(client: &Client, name: &str) -> anyhow::Result<String> {
+    let group = lookup::group(client, name).await?;
+    // Earlier brokers do not say which groups are local.
+    if group.unique_name.is_empty() && ["", "local"].contains(&group.directory.as_str()) {
+        return Ok(name.to_owned());
+    }
+    ensure!(group.created_here, "group `{name}` is managed by directory `{}`: change it there", group.directory);
+    Ok(group.unique_name.clone())
+}

@@ -1,0 +1,149 @@
+//! `selvedge user`
+
+use std::process::ExitCode;
+
+use reqwest::Method;
+use selvedge_api::Verbatim;
+use selvedge_api::access::{LoginList, LoginsOf, MadeView};
+use selvedge_api::people::{UserList, UserView};
+use selvedge_api::user_export::{UserExport, UserFilter};
+
+use super::identity::{Filter, Which, say_if_more, set};
+use crate::args::Global;
+use crate::lookup::{self, Show};
+use crate::{NO, output};
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// List users
+    List(Selection),
+    /// Print users as CSV, with their last activity; exits with 1 if a broker's records are missing
+    Export(Selection),
+    /// Show a user's state and groups
+    Show(Show),
+    #[command(flatten)]
+    Local(super::account::Command),
+    #[command(flatten)]
+    Invitations(super::invitations::Command),
+    #[command(flatten)]
+    EndDates(super::end_date::Command),
+    /// Disable a user and close their sessions, even if their directory lists them as active
+    #[command(aliases = ["suspend", "lock"])]
+    Disable(Which),
+    /// Enable a user who was disabled with `user disable`
+    Enable(Which),
+    /// List where a user is signed in, with their portal tokens, codes and invitations
+    Logins(Show),
+    /// Sign a user out everywhere: ends everything that `user logins` lists, and closes their sessions
+    #[command(alias = "logout")]
+    SignOut(Which),
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Selection {
+    #[command(flatten)]
+    filter: Filter,
+    /// Only members of this group
+    #[arg(long)]
+    group: Option<String>,
+    /// Only users who have not accepted their invitation
+    #[arg(long, alias = "invited")]
+    pending: bool,
+}
+
+pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+    match command {
+        Command::List(selection) => list(selection, global).await,
+        Command::Export(selection) => export(selection, global).await,
+        Command::Invitations(command) => super::invitations::run(command, global).await,
+        Command::Show(Show { name, json }) => {
+            let user = lookup::user(&crate::command::client(global)?, &name).await?;
+            if json || user.membership_ends.is_empty() {
+                output::details(&user, json)?;
+            } else {
+                let ends = user.membership_ends.iter().map(|(group, ms)| format!("{group} at {}", output::moment(*ms)));
+                output::details(&user.with("membership_ends", Vec::from_iter(ends)), false)?;
+            }
+            Ok(ExitCode::SUCCESS)
+        }
+        Command::EndDates(command) => super::end_date::run(command, global).await,
+        Command::Local(command) => super::account::run(command, global).await,
+        Command::Disable(which) => set("user", "disable", which, global).await,
+        Command::Enable(which) => set("user", "enable", which, global).await,
+        Command::Logins(Show { name, json }) => logins(name, json, global).await,
+        Command::SignOut(Which { name, wait, json }) => {
+            let body = LoginsOf { user: name };
+            let answer =
+                crate::command::client(global)?.change(Method::POST, "/api/v1/users/sign-out", &body, wait).await?;
+            crate::command::changed(&answer, "signed out", json)
+        }
+    }
+}
+
+async fn list(selection: Selection, global: &Global) -> anyhow::Result<ExitCode> {
+    let Selection { filter: Filter { name, json }, group, pending } = selection;
+    let client = crate::command::client(global)?;
+    let mut query = vec![("name", name)];
+    query.extend(pending.then(|| ("pending", "true".to_owned())));
+    if let Some(group) = group {
+        query.push(("group", lookup::group(&client, &group).await?.id.clone()));
+    }
+    let answer = crate::command::pages(&client, "/api/v1/users", &query, |page: &UserList| page.next.clone()).await?;
+    let headers = [
+        "id",
+        "user",
+        "name",
+        "directory",
+        "active",
+        "disabled",
+        "quarantined",
+        "groups",
+        "devices",
+        "account",
+        "owner",
+        "expires",
+    ];
+    let row = |it: &UserView| {
+        output::cells![
+            it.id,
+            it.user_name,
+            it.display_name,
+            it.directory,
+            it.active && !it.expired,
+            it.disabled,
+            it.held,
+            it.groups,
+            it.devices,
+            it.account.as_ref().map(|state| state.replace("expired", "invitation expired")),
+            it.owner,
+            it.expires_ms.map(output::moment)
+        ]
+    };
+    output::list(&answer, &headers, row, json)?;
+    say_if_more(answer.more && !json)
+}
+
+async fn export(Selection { filter, group, pending }: Selection, global: &Global) -> anyhow::Result<ExitCode> {
+    let client = crate::command::client(global)?;
+    let mut body = UserFilter { find: filter.name, group: None, pending };
+    if let Some(group) = group {
+        body.group = Some(lookup::group(&client, &group).await?.id.clone());
+    }
+    let answer: Verbatim<UserExport> = client.ask("/api/v1/users/export", &body).await?;
+    if filter.json {
+        output::json(&answer)?;
+    } else {
+        output::print(&answer.csv())?;
+    }
+    let Some(warning) = answer.warning() else { return Ok(ExitCode::SUCCESS) };
+    crate::command::warn(output::clean(&warning));
+    Ok(ExitCode::from(NO))
+}
+
+async fn logins(name: String, as_json: bool, global: &Global) -> anyhow::Result<ExitCode> {
+    let answer: Verbatim<LoginList> =
+        crate::command::client(global)?.read("/api/v1/users/logins", &[("user", name)]).await?;
+    let row = |it: &MadeView| output::cells![it.id, it.kind, it.name, it.expires_ms.map(output::moment)];
+    output::list(&answer, &["id", "kind", "name", "valid until"], row, as_json)?;
+    Ok(ExitCode::SUCCESS)
+}

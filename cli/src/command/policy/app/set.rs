@@ -1,0 +1,126 @@
+//! `selvedge app set`: moves an application to other hosts, ports or connectors.
+
+use std::process::ExitCode;
+
+use anyhow::{Context as _, bail};
+use selvedge_api::config::ApplyRequest;
+use selvedge_domain::dependents::Deletion;
+use selvedge_domain::name::Host;
+use selvedge_domain::spec::{Key, Kind, Object, Segment};
+
+use super::create::{missing_zone, wider_segment};
+use super::target;
+use crate::args::Global;
+use crate::command;
+use crate::command::people::delegation::{led_groups, replaced};
+use crate::command::policy::{apply, object};
+
+#[derive(Debug, clap::Args)]
+#[group(skip)]
+#[command(group = clap::ArgGroup::new("what").required(true).multiple(true))]
+pub struct Set {
+    #[arg(help = target::HELP)]
+    name: String,
+    /// Host names or IP addresses, instead of all its hosts and networks
+    #[arg(long, group = "what", value_delimiter = ',', value_parser = host)]
+    host: Vec<Host>,
+    /// TCP ports or ranges; '' removes them
+    #[arg(long, aliases = ["ports", "tcp"], group = "what", value_delimiter = ',')]
+    port: Vec<String>,
+    /// UDP ports or ranges; '' removes them
+    #[arg(long, group = "what", value_name = "PORT", value_delimiter = ',')]
+    udp_port: Vec<String>,
+    /// Connector group that reaches it; may be repeated
+    #[arg(long, aliases = ["connector", "connector-group"], group = "what", value_name = "GROUP")]
+    connectors: Vec<String>,
+    /// Change the hosts even if another application, such as a wildcard or a network, covers an old or new one
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    change: object::Change,
+}
+
+pub async fn run(args: Set, global: &Global) -> anyhow::Result<ExitCode> {
+    let client = command::client(global)?;
+    let existing = apply::all(&client, &[]).await?;
+    let app = args.changed(&existing.objects)?;
+    let mut objects = Vec::new();
+    if !app.internet && led_groups(&client).await?.is_empty() {
+        objects.extend(args.host.iter().filter_map(|host| missing_zone(&existing.objects, host)));
+    }
+    objects.push(Object::Segment(app));
+    let request = ApplyRequest { objects, expect_revision: Some(existing.revision), ..ApplyRequest::default() };
+    args.change.apply(&client, request).await
+}
+
+impl Set {
+    fn changed(&self, objects: &[Object]) -> anyhow::Result<Segment> {
+        // Repeating `disabled` would turn a lead's decision into an administrator's.
+        let mut app = Segment { disabled: None, ..target::find(objects, &self.name)?.clone() };
+        if !app.published_by.is_empty() {
+            bail!("join rule `{}` publishes `{}`: change its Service in Kubernetes", app.published_by, app.name);
+        }
+        app.tcp = replaced(app.tcp, &self.port);
+        app.udp = replaced(app.udp, &self.udp_port);
+        app.connector_groups = replaced(app.connector_groups, &self.connectors);
+        if self.host.is_empty() {
+            return Ok(app);
+        }
+        let key = Key { kind: Kind::Segment, name: app.name.clone() };
+        let mut wider = Deletion::plan(objects, &key).wider;
+        let others = Vec::from_iter(objects.iter().filter(|object| object.key() != key).cloned());
+        wider.extend(self.host.iter().filter_map(|host| wider_segment(&others, host)).map(str::to_owned));
+        if let Some(wider) = wider.first().filter(|_| !self.force) {
+            bail!(
+                "application `{wider}` covers an old or new host, whose access would change: add `--force` to do it anyway"
+            );
+        }
+        app.hosts.clear();
+        app.networks.clear();
+        for host in &self.host {
+            let listed = if matches!(host, Host::Name(_)) { &mut app.hosts } else { &mut app.networks };
+            listed.push(host.to_string());
+        }
+        Ok(app)
+    }
+}
+
+fn host(text: &str) -> anyhow::Result<Host> {
+    Host::parse(text).context(
+        "expected a host name or IP address; for ports, use `--port`, and for wildcards and networks, `selvedge apply`",
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Args as _, FromArgMatches as _};
+
+    use super::*;
+
+    fn set(line: &str) -> anyhow::Result<Segment> {
+        let objects: Vec<Object> = serde_json::from_value(serde_json::json!([
+            { "Segment": { "name": "wiki", "hosts": ["wiki.test"], "tcp": ["80"], "connector_groups": ["dc"] } },
+            { "Segment": { "name": "db", "hosts": ["db.lab.test"], "tcp": ["80"], "connector_groups": ["dc"] } },
+            { "Segment": { "name": "lab", "hosts": ["*.lab.test"], "tcp": ["80"], "connector_groups": ["dc"] } },
+        ]))?;
+        let command = Set::augment_args(clap::Command::new("set").no_binary_name(true));
+        Set::from_arg_matches(&command.try_get_matches_from(line.split(' '))?)?.changed(&objects)
+    }
+
+    #[test]
+    fn only_the_given_lists_change() {
+        for (line, expected) in [("wiki --port 443,22", "wiki.test  443,22"), ("wiki --host 10.0.0.1", " 10.0.0.1 80")]
+        {
+            let app = set(line).unwrap();
+            assert_eq!([app.hosts, app.networks, app.tcp].map(|list| list.join(",")).join(" "), expected);
+        }
+    }
+
+    #[test]
+    fn moving_into_or_out_of_a_wildcard_needs_force() {
+        for line in ["wiki --host wiki.lab.test", "db --host db.test"] {
+            assert!(set(line).unwrap_err().to_string().contains("`lab`"), "{line}");
+            set(&format!("{line} --force")).unwrap();
+        }
+    }
+}

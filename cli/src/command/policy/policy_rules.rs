@@ -1,0 +1,110 @@
+//! `selvedge policy list` and `create`: policies as allow and deny rules.
+
+use std::process::ExitCode;
+
+use selvedge_domain::end_date;
+use selvedge_domain::spec::{Kind, Object, Policy, Rule};
+use serde_json::json;
+
+use super::app::target;
+use super::{apply, object};
+use crate::args::Global;
+use crate::output;
+
+#[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("who").required(true).multiple(true))]
+pub struct Create {
+    /// Name of the policy
+    name: String,
+    /// Application: its name, URL or HOST:PORT. The policy covers all its hosts and ports; may be repeated
+    #[arg(long, required = true)]
+    app: Vec<String>,
+    /// Allow this group; may be repeated
+    #[arg(long, alias = "group", value_name = "GROUP", group = "who")]
+    allow: Vec<String>,
+    /// Allow this user; may be repeated
+    #[arg(long, alias = "allow-user", group = "who")]
+    user: Vec<String>,
+    /// Deny this group, whatever other policies allow; may be repeated
+    #[arg(long, value_name = "GROUP", group = "who", conflicts_with_all = ["allow", "user"])]
+    deny: Vec<String>,
+    /// Deny this user, whatever other policies allow; may be repeated
+    #[arg(long, value_name = "USER", group = "who", conflicts_with_all = ["allow", "user"])]
+    deny_user: Vec<String>,
+    /// Allow all users of this directory; may be repeated
+    #[arg(long, group = "who", conflicts_with_all = ["deny", "deny_user"])]
+    directory: Vec<String>,
+    /// End date: the last day in UTC (2030-03-31), or a time (2030-03-31T18:00:00+02:00)
+    #[arg(long, value_name = "DATE", value_parser = end_date::parse)]
+    expires: Option<u64>,
+    #[command(flatten)]
+    change: object::Change,
+}
+
+pub async fn create(args: Create, global: &Global) -> anyhow::Result<ExitCode> {
+    let client = crate::command::client(global)?;
+    let apps = object::list(&client, Kind::Segment).await?.objects;
+    for (names, option) in [(&args.allow, "--user"), (&args.deny, "--deny-user")] {
+        for name in names {
+            // Only a hint, so a failed lookup does not stop the command.
+            if crate::lookup::user(&client, name).await.is_ok()
+                && crate::lookup::groups(&client, name).await.is_ok_and(|groups| groups.is_empty())
+            {
+                crate::command::warn(format_args!("`{name}` is a user, not a group: to name a user, use `{option}`"));
+            }
+        }
+    }
+    let segments = args.app.iter().map(|app| anyhow::Ok(target::find(&apps, app)?.name.clone()));
+    let rule = Rule { segments: segments.collect::<Result<_, _>>()?, ..Rule::default() };
+    let mut policy =
+        Policy { name: args.name, expires: args.expires.map_or_else(String::new, end_date::text), ..Policy::default() };
+    if args.allow.is_empty() && args.user.is_empty() && args.directory.is_empty() {
+        policy.deny = Some(Rule { groups: args.deny, users: args.deny_user, ..rule }.into());
+    } else {
+        policy.allow = Some(Rule { groups: args.allow, users: args.user, directories: args.directory, ..rule }.into());
+    }
+    object::create(&client, Object::Policy(policy), args.change).await
+}
+
+pub async fn list(as_json: bool, global: &Global) -> anyhow::Result<()> {
+    let list = object::list(&crate::command::client(global)?, Kind::Policy).await?;
+    if as_json {
+        return output::json(
+            &json!({ "policies": Vec::from_iter(policies(&list.objects)), "unresolved": list.unresolved }),
+        );
+    }
+    list.unresolved.iter().for_each(|name| apply::warn_unresolved(name));
+    table(policies(&list.objects))
+}
+
+pub fn policies(objects: &[Object]) -> impl Iterator<Item = &Policy> {
+    objects.iter().filter_map(|object| if let Object::Policy(policy) = object { Some(policy) } else { None })
+}
+
+pub fn table<'a>(policies: impl IntoIterator<Item = &'a Policy>) -> anyhow::Result<()> {
+    output::table(&["name", "effect", "who", "applications", "conditions"], policies.into_iter().map(row))
+}
+
+fn row(policy: &Policy) -> Vec<String> {
+    let simulated = if policy.simulate { " (simulated)" } else { "" };
+    let until = match policy.expires.parse::<jiff::Timestamp>() {
+        _ if policy.expires.is_empty() => String::new(),
+        Ok(at) if at <= jiff::Timestamp::now() => format!(" (expired {at})"),
+        _ => format!(" until {}", policy.expires),
+    };
+    let (effect, rule) = match (&policy.allow, &policy.deny) {
+        (Some(rule), _) => ("allow", rule),
+        (_, Some(rule)) => ("deny", rule),
+        _ => return output::cells![policy.name, format!("Cedar{simulated}{until}"), "", "", "see `policy show`"],
+    };
+    let or = |names: Vec<String>, all: &str| if names.is_empty() { all.to_owned() } else { output::some_of(&names) };
+    let directories = Vec::from_iter(rule.directories.iter().map(|name| format!("{name}/*")));
+    let who = [&rule.groups[..], &directories, &rule.users, &rule.workloads, &rule.software].concat();
+    output::cells![
+        policy.name,
+        format!("{effect}{simulated}{until}"),
+        or(who, if rule.anonymous { "(anonymous)" } else { "(everyone)" }),
+        or([&rule.segments[..], &rule.segment_groups, &rule.to].concat(), "(all)"),
+        rule.when.is_some() || rule.unless.is_some()
+    ]
+}

@@ -1,0 +1,4 @@
+//! Commands about alerts and notification channels.
+
+pub(super) mod alert;
+pub(super) mod channel;

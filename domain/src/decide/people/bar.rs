@@ -1,0 +1,171 @@
+//! Disables users and devices, and enables them again.
+//!
+//! **Invariant:** only an administrator lifts a bar: not a directory that deletes and pushes the user again.
+//! **Invariant:** nobody enables an administrator who outranks them, or whom somebody who outranks them has disabled.
+
+use crate::command::{ActorKind, Disable, Disabled, Rejected};
+use crate::decide::policy::approval;
+use crate::decide::{Draft, invalid, not_found};
+use crate::event::{Deleted, Event};
+use crate::id::Id;
+use crate::permission::Permission;
+use crate::rows::{AdminRole, Bar, Device, Directory, User};
+use crate::state::{IndexKey, Shared, State, Table};
+
+pub(crate) fn disable(draft: &mut Draft, disable: &Disable) -> Result<(), Rejected> {
+    draft.need(Permission::Disable)?;
+    let subject = disable.subject.ok_or_else(|| invalid("the subject is missing"))?;
+    match subject {
+        Disabled::User(id) if draft.is_cautious() && disable.disabled => disable_user(draft, id),
+        Disabled::User(id) if draft.is_cautious() => enable_user(draft, id),
+        _ if set(draft, subject, disable.disabled) => Ok(()),
+        Disabled::User(id) => Err(not_found("user", id)),
+        Disabled::Device(id) => Err(not_found("device", id)),
+    }
+}
+
+/// Disables or enables a user or device. Returns false if it does not exist or is revoked.
+pub(crate) fn set(draft: &mut Draft, subject: Disabled, disabled: bool) -> bool {
+    match subject {
+        Disabled::User(id) => {
+            let Some(mut user) = draft.state.by_id::<User>(id) else { return false };
+            if user.disabled != disabled {
+                user.disabled = disabled;
+                user.generation += u64::from(disabled);
+                draft.emit(Event::UserPut(user));
+            }
+        }
+        Disabled::Device(id) => {
+            let device = draft.state.by_id::<Device>(id).filter(|device| !device.revoked);
+            let Some(device) = device else { return false };
+            if device.disabled != disabled {
+                draft.emit(Event::DevicePut(Device { disabled, ..device }));
+            }
+        }
+    }
+    true
+}
+
+fn disable_user(draft: &mut Draft, id: Id) -> Result<(), Rejected> {
+    let old = draft.state.by_id::<User>(id).ok_or_else(|| not_found("user", id))?;
+    let mut user = User { disabled: true, generation: old.generation + u64::from(!old.disabled), ..old.clone() };
+    if draft.state.roles_of(&old).any(|role| role != AdminRole::Unspecified) {
+        let own = RANKS.into_iter().find(|role| draft.need_role(*role, String::new).is_ok()).unwrap_or_default();
+        user.disabled_by = highest([own, old.disabled_by()]) as i32;
+    }
+    // First: the actor may be disabling themselves.
+    approval::end_all(draft, id, "the user was disabled");
+    if user != old {
+        draft.emit(Event::UserPut(user));
+    }
+    Ok(())
+}
+
+fn enable_user(draft: &mut Draft, id: Id) -> Result<(), Rejected> {
+    let user = draft.state.by_id::<User>(id);
+    let mut bars = match &user {
+        Some(user) => draft.state.bars_on(user),
+        None => vec![draft.state.by_id::<Bar>(id).ok_or_else(|| not_found("user", id))?],
+    };
+    bars.retain(|bar| !bar.is_only_date);
+    let mut roles: Vec<AdminRole> = bars.iter().map(Bar::disabled_by).collect();
+    let user = user.filter(|user| user.disabled);
+    roles.extend(user.iter().flat_map(|user| draft.state.roles_of(user).chain([user.disabled_by()])));
+    roles.into_iter().try_for_each(|role| draft.need_role(role, || "enabling this administrator".to_owned()))?;
+    for bar in bars {
+        draft.emit(Event::Deleted(Deleted { table: Table::Bar as u32, id: bar.id, name: bar.user_name.clone() }));
+        if bar.expires_ms != 0 {
+            draft.put_quiet(&Bar { is_only_date: true, disabled_by: 0, ..bar });
+        }
+    }
+    if let Some(user) = user {
+        // Under earlier rules, approvals outlasted the disabling.
+        approval::end_all(draft, id, "the user was disabled");
+        draft.emit(Event::UserPut(User { disabled: false, disabled_by: 0, ..user }));
+    }
+    Ok(())
+}
+
+/// The roles that can disable, highest first.
+const RANKS: [AdminRole; 3] = [AdminRole::Owner, AdminRole::Admin, AdminRole::Helpdesk];
+
+fn highest(roles: impl IntoIterator<Item = AdminRole>) -> AdminRole {
+    let roles: Vec<AdminRole> = roles.into_iter().collect();
+    RANKS.into_iter().find(|rank| roles.contains(rank)).unwrap_or_default()
+}
+
+/// Keeps the bar of a user whom the directory deletes.
+pub(crate) fn keep(draft: &mut Draft, user: &User) {
+    // An administrator who deletes a user could also remove the date.
+    let expires_ms = if draft.actor.kind == ActorKind::Directory { user.expires_ms } else { 0 };
+    let is_only_date = !user.disabled;
+    if (is_only_date && expires_ms == 0) || !draft.is_cautious() {
+        return;
+    }
+    let is_same = |bar: &Bar| {
+        (&bar.user_name, &bar.external_id, bar.disabled_by) == (&user.user_name, &user.external_id, user.disabled_by)
+            && (bar.expires_ms, bar.is_only_date) == (expires_ms, is_only_date)
+    };
+    if !draft.state.bars_on(user).iter().any(is_same) {
+        let User { id, directory, user_name, external_id, disabled_by, .. } = user.clone();
+        draft.put_quiet(&Bar {
+            id,
+            directory: directory.unwrap_or_default(),
+            user_name,
+            external_id,
+            disabled_by,
+            expires_ms,
+            is_only_date,
+        });
+    }
+}
+
+/// Disables a user who comes with the name or `externalId` of one who was deleted while disabled, and passes on end dates.
+pub(crate) fn inherit(state: &State, user: &mut User) {
+    let bars = state.bars_on(user);
+    let dates = bars.iter().map(|bar| bar.expires_ms).chain([user.expires_ms]);
+    user.expires_ms = dates.filter(|date| *date != 0).min().unwrap_or(0);
+    if bars.iter().any(|bar| !bar.is_only_date) {
+        user.generation += u64::from(!user.disabled);
+        user.disabled = true;
+        user.disabled_by = highest(bars.iter().map(Bar::disabled_by).chain([user.disabled_by()])) as i32;
+    }
+}
+
+/// Drops the end dates that a user has inherited, once an administrator has set another.
+pub(crate) fn forget_end_dates(draft: &mut Draft, user: &User) {
+    for bar in draft.state.bars_on(user) {
+        if bar.is_only_date {
+            draft.delete_quiet(Table::Bar, bar.id().key().to_vec());
+        } else {
+            draft.put_quiet(&Bar { expires_ms: 0, ..bar });
+        }
+    }
+}
+
+impl State {
+    /// The bar on a deleted user of this `userName`, or `directory/userName`.
+    pub fn bar_named(&self, name: &str) -> Option<Bar> {
+        let named = |name: &str| {
+            self.sharing::<Bar>(&Shared::awaited("User", name)).into_iter().filter(|bar| !bar.is_only_date)
+        };
+        let within = name.split_once('/').and_then(|(directory, name)| {
+            let directory = self.find::<Directory>(IndexKey::name(directory))?.id();
+            named(name).find(|bar| bar.directory == directory)
+        });
+        within.or_else(|| named(name).next())
+    }
+
+    fn bars_on(&self, user: &User) -> Vec<Bar> {
+        if self.count(Table::Bar) == 0 {
+            return Vec::new();
+        }
+        let directory = user.directory.unwrap_or_default();
+        let mut bars: Vec<Bar> = self.sharing(&Shared::awaited("User", &user.user_name));
+        bars.retain(|bar| bar.directory == directory);
+        bars.extend(self.sharing(&Shared::External(directory, user.external_id.clone())));
+        bars.sort_by_key(Bar::id);
+        bars.dedup_by_key(|bar| bar.id());
+        bars
+    }
+}

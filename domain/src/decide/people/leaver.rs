@@ -1,0 +1,173 @@
+//! Limits the tokens of administrators who have left.
+//!
+//! **Invariant:** such a token keeps working until it is revoked or adopted, but gives nobody an administrator's role. This is
+//! checked on the events of every command, so that no new command can forget it.
+
+use crate::command::{Disable, Disabled};
+use crate::credential::CredentialKind;
+use crate::decide::Draft;
+use crate::end_date::is_later;
+use crate::rows::{Account, AdminRole, EnrolKind, Group, Maker, Token, User};
+use crate::state::{Table, decoded};
+use crate::{Actor, ActorKind, Body, Envelope, Event, Id, Permission, Rejected, RejectedCode, State};
+
+/// The maker of a directory's token, decoded without the rest of the row.
+#[derive(Clone, PartialEq, prost::Message)]
+struct TokenMaker {
+    #[prost(message, optional, tag = "6")]
+    maker: Option<Maker>,
+}
+
+/// Decides a command within these limits.
+pub(crate) fn guarded(
+    draft: &mut Draft,
+    body: &Body,
+    decide: fn(&mut Draft, &Body) -> Result<(), Rejected>,
+) -> Result<(), Rejected> {
+    if !draft.state.has_version_4() {
+        return decide(draft, body);
+    }
+    draft.departed_maker = departed_maker(draft).filter(|maker| !enables_only_owner(draft.state, body, maker));
+    // Disabling is never refused: it is the response to a stolen account.
+    let must_keep_owner =
+        matches!(body, Body::ChangeUser(_) | Body::RevokeToken(_) | Body::RevokeMade(_)) && has_owner(draft.state);
+    let is_temporary = is_temporary_admin(draft);
+    decide(draft, body)?;
+    let events = &draft.changes.events[draft.begun.events..];
+    if draft.departed_maker.is_some() && events.iter().any(|envelope| gives_role(draft.state, envelope)) {
+        need_maker(draft, "grant administrator roles or add brokers")?;
+    }
+    if is_temporary && events.iter().any(|envelope| gives_role(draft.state, envelope)) {
+        let message =
+            "your own role has an end date, so you cannot grant or extend administrators' access: ask an owner";
+        return Err(Rejected::new(RejectedCode::Forbidden, message));
+    }
+    if must_keep_owner { check_has_owner(draft.state) } else { Ok(()) }
+}
+
+/// Rejects a token whose maker has left.
+pub(crate) fn need_maker(draft: &Draft, action: &str) -> Result<(), Rejected> {
+    refuse_departed(draft.departed_maker.as_ref(), action)
+}
+
+impl State {
+    /// Checks an owner's action that is not a log command, and whose effect would outlast the credential.
+    pub fn need_current_owner(&self, actor: &Actor, action: &str) -> Result<(), Rejected> {
+        self.need(actor, Permission::Own)?;
+        let token = actor.id.filter(|_| actor.kind == ActorKind::Token).and_then(|id| self.by_id::<Token>(id));
+        let departed = token.and_then(|token| self.departed_maker(CredentialKind::AdminToken, token.maker));
+        refuse_departed(departed.as_ref(), action)
+    }
+}
+
+fn refuse_departed(maker: Option<&Maker>, action: &str) -> Result<(), Rejected> {
+    let Some(Maker { id, name, .. }) = maker else { return Ok(()) };
+    let message = format!(
+        "this token cannot {action}, because it was created by `{name}`, who was offboarded or lost their role: \
+         an owner can adopt it with `selvedge key adopt --made-by {id}`"
+    );
+    Err(Rejected::new(RejectedCode::Forbidden, message))
+}
+
+/// Rejects a state in which nobody could adopt a token or appoint an administrator.
+pub(crate) fn check_has_owner(state: &State) -> Result<(), Rejected> {
+    let message = "the only owners left would be tokens of former administrators: \
+        first invite another owner with `selvedge user create NAME --owner`, and have them accept";
+    if has_owner(state) { Ok(()) } else { Err(Rejected::new(RejectedCode::Conflict, message)) }
+}
+
+/// A disabled group of leads counts: whoever obtains a member's account meanwhile is a lead once it is enabled.
+pub(crate) fn has_role(state: &State, user: Id) -> bool {
+    state.by_id::<User>(user).is_some_and(|user| {
+        state.roles_of(&user).any(|role| role != AdminRole::Unspecified)
+            || state.groups_of(&user).any(|group| group.disabled && state.is_lead_group(&group))
+    })
+}
+
+/// An admin whose role ends could otherwise keep it, in their own account or another. An owner may have to appoint a successor.
+fn is_temporary_admin(draft: &Draft) -> bool {
+    let ("user", Some(id)) = draft.author() else { return false };
+    let Some(user) = draft.state.by_id::<User>(id) else { return false };
+    let manages = |user: &User| draft.state.roles_of(user).any(|role| role.permits(Permission::Manage));
+    let last = user.clone().at(u64::MAX);
+    manages(&user) && (last.expired || !manages(&last)) && draft.need(Permission::Own).is_err()
+}
+
+fn departed_maker(draft: &Draft) -> Option<Maker> {
+    let id = draft.actor.id?;
+    match draft.actor.kind {
+        ActorKind::Token => {
+            draft.state.departed_maker(CredentialKind::AdminToken, draft.state.by_id::<Token>(id)?.maker)
+        }
+        ActorKind::Directory => {
+            let TokenMaker { maker } = decoded(draft.state.stored(Table::Directory, &id.key())?);
+            draft.state.departed_maker(CredentialKind::ScimToken, maker)
+        }
+        _ => None,
+    }
+}
+
+/// Nobody else could enable them, so any helpdesk could otherwise leave the cluster without an owner for good.
+fn enables_only_owner(state: &State, body: &Body, maker: &Maker) -> bool {
+    matches!(body, Body::Disable(Disable { subject: Some(Disabled::User(id)), disabled: false, .. }) if *id == maker.id)
+        && !has_owner(state)
+}
+
+fn gives_role(state: &State, envelope: &Envelope) -> bool {
+    let before = envelope.before.as_deref().unwrap_or(&[]);
+    match &envelope.event {
+        Some(Event::TokenPut(_)) => before.is_empty(),
+        Some(Event::DelegationPut(new)) => crate::decide::policy::delegation::may_empower(&decoded(before), new),
+        Some(Event::EnrolKeyPut(key)) if before.is_empty() => {
+            key.kind() == EnrolKind::Broker || key.target.is_some_and(|user| has_role(state, user))
+        }
+        Some(Event::DevicePut(device)) if before.is_empty() && device.phone.is_some() => {
+            device.user.is_some_and(|user| has_role(state, user))
+        }
+        Some(Event::AccountPut(account)) => {
+            account.invitation.is_some()
+                && account.invitation != decoded::<Account>(before).invitation
+                && has_role(state, account.id())
+        }
+        Some(Event::GroupPut(group)) => {
+            group.role() != AdminRole::Unspecified && group.role != decoded::<Group>(before).role
+        }
+        Some(Event::MembersChanged(change)) if !change.added.is_empty() => change
+            .group
+            .and_then(|id| state.by_id::<Group>(id))
+            .is_some_and(|group| group.role() != AdminRole::Unspecified || state.is_lead_group(&group)),
+        Some(Event::UserPut(user)) if extends_role(state, &decoded(before), user) => true,
+        Some(Event::UserPut(user)) if user.is_enabled() => {
+            // With another name or ID, somebody else signs in as this user.
+            let old = decoded::<User>(before);
+            let is_same =
+                old.is_enabled() && (&old.user_name, &old.external_id) == (&user.user_name, &user.external_id);
+            !is_same && has_role(state, user.id())
+        }
+        _ => false,
+    }
+}
+
+/// Returns true if a user stays longer in a group of administrators or leads.
+fn extends_role(state: &State, old: &User, new: &User) -> bool {
+    let extended = old.membership_ends.iter().filter(|end| is_later(new.member_until_ms(end.number), end.expires_ms));
+    extended.filter_map(|end| state.by_id::<Group>(end.group)).any(|group| {
+        // Leaving a group drops the date too.
+        let stays = state.by_id::<User>(new.id()).is_some_and(|user| user.groups.contains(&group.number));
+        stays && (group.role() != AdminRole::Unspecified || state.is_lead_group(&group))
+    })
+}
+
+fn has_owner(state: &State) -> bool {
+    let is_unlimited = |token: Token| {
+        token.role() == AdminRole::Owner
+            && state.is_valid(&token)
+            && state.departed_maker(CredentialKind::AdminToken, token.maker).is_none()
+    };
+    let can_sign_in = |account: Account| {
+        account.is_owner
+            && (account.has_password || !account.passkeys.is_empty())
+            && state.by_id::<User>(account.id()).is_some_and(|user| user.is_enabled())
+    };
+    state.rows().any(is_unlimited) || state.rows().any(can_sign_in)
+}

@@ -1,0 +1,35 @@
+//! Commands about users, groups, directories, sign-ins and credentials.
+
+pub(super) mod access;
+pub(super) mod account;
+#[cfg(test)]
+mod account_tests;
+pub(super) mod bar;
+pub(super) mod claims;
+pub(super) mod directory;
+pub(super) mod end_date;
+pub(super) mod github;
+#[cfg(test)]
+mod github_tests;
+pub(super) mod group;
+pub(super) mod invitation_mail;
+pub(super) mod invitations;
+pub(super) mod leaver;
+pub(super) mod lifetime;
+pub(super) mod local;
+pub(super) mod local_group;
+pub(super) mod login;
+#[cfg(test)]
+mod login_tests;
+pub(super) mod maker;
+pub(super) mod passkey;
+pub(super) mod portal_token;
+pub(super) mod provider_logout;
+#[cfg(test)]
+mod restriction_tests;
+#[cfg(test)]
+mod role_tests;
+pub(super) mod sign_out;
+pub(super) mod sync;
+pub(super) mod user;
+pub(super) mod user_list;

@@ -1,0 +1,176 @@
+//! The limits on a transaction of a team lead.
+//!
+//! **Invariant:** nothing that a lead does changes a verdict outside their scope, or lifts an administrator's deny.
+
+use std::collections::BTreeMap;
+
+use super::check_is_within;
+use super::restrictions::Restrictions;
+use crate::command::{Apply, CompiledPolicy, PolicyReference};
+use crate::decide::Draft;
+use crate::decide::policy::rollback::Rollback;
+use crate::limits::DELEGATED_OBJECTS_MAX;
+use crate::rows::{Delegation, Policy, Segment, SegmentGroup, WebApplication};
+use crate::scope::Scope;
+use crate::spec::{self, Action, Key, Kind, Object};
+use crate::state::{IndexKey, Shared, Table};
+use crate::{Id, Permission, Rejected, RejectedCode, State};
+
+/// A lead's transaction that has begun.
+pub(in crate::decide) struct Transaction {
+    scope: Scope,
+    before: State,
+}
+
+impl Transaction {
+    /// Checks that the actor may change the objects that a transaction names. Returns none for an administrator.
+    pub fn begin(draft: &mut Draft, change: &Apply) -> Result<Option<Self>, Rejected> {
+        let Some(scope) = draft.state.scope_of(&draft.actor, Permission::Manage)? else { return Ok(None) };
+        draft.scope = Some(scope.clone());
+        let own = Self { scope, before: State::clone(draft.state) };
+        // Without `..`, so that no new field is open to leads by accident.
+        let Apply { puts, deletes, edits, restores, expect_revision: _, reason: _, managed_by: _ } = change;
+        if restores.is_some() || puts.iter().any(|put| !put.secrets.is_empty()) {
+            return Err(refused("only administrators can roll back the configuration or store secrets"));
+        }
+        let objects = puts.iter().filter_map(|put| put.object.as_ref());
+        for key in objects.clone().map(Object::key).chain(objects.filter_map(Object::renamed_from)) {
+            own.check_key(key.kind as i32, &key.name)?;
+        }
+        deletes.iter().try_for_each(|delete| own.check_key(delete.kind, &delete.name))?;
+        edits.iter().try_for_each(|edit| own.check_key(edit.kind, &edit.name))?;
+        Ok(Some(own))
+    }
+
+    /// Checks what the transaction has done to segments. This precedes the checks whose messages name others' objects.
+    pub fn check(&self, after: &State) -> Result<(), Rejected> {
+        let mut changed: BTreeMap<Id, [Option<Segment>; 2]> = BTreeMap::new();
+        let tables = [&self.before, after].map(|state| state.snapshot_of(Table::Segment));
+        for (side, table) in tables.iter().enumerate() {
+            for row in table.rows_not_in::<Segment>(&tables[1 - side]) {
+                let id = row.id();
+                changed.entry(id).or_default()[side] = Some(row);
+            }
+        }
+        let mut restrictions = BTreeMap::new();
+        for [old, new] in changed.values().map(|sides| sides.each_ref().map(Option::as_ref)) {
+            let Some(segment) = old.or(new) else { continue };
+            let name = &segment.name;
+            let delegation = self.scope.delegation_of(segment).ok_or_else(|| {
+                refused(format!("application `{name}` must be in an application group that is delegated to you"))
+            })?;
+            let obstacle = match new {
+                Some(new) => {
+                    check_is_within(delegation, new).map_err(refused)?;
+                    changes_reserved_field(old, new).then_some("leads cannot change `groups`, `owners` or `regions`")
+                }
+                None => is_used_by_others(after, segment.id())
+                    .then_some("an administrator's policy or web application uses it"),
+            };
+            let limits =
+                restrictions.entry(delegation.id()).or_insert_with(|| Restrictions::on(&self.before, delegation));
+            if let Some(why) = obstacle.map(str::to_owned).or_else(|| limits.obstacle(old, new)) {
+                return Err(refused(format!("application `{name}`: {why}; ask an administrator to make this change")));
+            }
+        }
+        self.scope.delegations.iter().try_for_each(|delegation| self.check_count(after, delegation))
+    }
+
+    fn check_key(&self, kind: i32, name: &str) -> Result<(), Rejected> {
+        let (kind, table, what) = match Kind::try_from(kind) {
+            Ok(Kind::Segment) => (Kind::Segment, Table::Segment, "application"),
+            Ok(Kind::Policy) => (Kind::Policy, Table::Policy, "policy"),
+            _ => return Err(refused(format!("`{name}`: leads can only change applications and policies"))),
+        };
+        let exists = self.before.find_id(table, &IndexKey::name(name)).is_some();
+        if exists && !self.scope.manages(&self.before, &Key { kind, name: name.to_owned() }) {
+            return Err(refused(format!(
+                "{what} `{name}` is not delegated to you: for a new one, choose another name"
+            )));
+        }
+        Ok(())
+    }
+
+    fn check_count(&self, after: &State, delegation: &Delegation) -> Result<(), Rejected> {
+        let group = delegation.segment_group;
+        let count = |state: &State| {
+            state.rows::<Segment>().filter(|row| row.groups.contains(&group)).count()
+                + state.rows::<Policy>().filter(|row| row.scope == Some(group)).count()
+        };
+        let now = count(after);
+        if now > DELEGATED_OBJECTS_MAX && now > count(&self.before) {
+            let message = format!("a delegation can have at most {DELEGATED_OBJECTS_MAX} applications and policies");
+            return Err(Rejected::new(RejectedCode::Limit, message));
+        }
+        Ok(())
+    }
+}
+
+/// The segment group to which a policy is limited, if a lead writes it or had written it before a rollback.
+pub(in crate::decide) fn policy_scope(
+    draft: &Draft,
+    policy: &spec::Policy,
+    compiled: Option<&CompiledPolicy>,
+    rollback: Option<&Rollback>,
+) -> Result<Option<Id>, Rejected> {
+    let state = &*draft.state;
+    let name = &policy.name;
+    let references = compiled.iter().flat_map(|compiled| &compiled.references);
+    let places: Vec<&PolicyReference> = references.filter(|it| it.kind.starts_with("Segment")).collect();
+    let group_in = |scope: &Scope| {
+        let mut groups = scope.delegations.iter().map(|it| it.segment_group);
+        groups.find(|group| !places.is_empty() && places.iter().all(|place| is_in(state, place, *group)))
+    };
+    if let Some(rollback) = rollback {
+        let then = rollback.state().find::<Policy>(IndexKey::name(name));
+        // The limit outlives the delegation. The rollback may have recreated the group with another ID.
+        let group_now = |id: Id| {
+            let deleted =
+                rollback.state().by_id::<SegmentGroup>(id).filter(|_| state.by_id::<SegmentGroup>(id).is_none());
+            deleted.and_then(|group| state.find_id(Table::SegmentGroup, &IndexKey::name(&group.name))).unwrap_or(id)
+        };
+        return Ok(then.and_then(|then| then.scope).map(group_now));
+    }
+    let Some(scope) = &draft.scope else { return Ok(None) };
+    let is_plain = |rule: &spec::Rule| !rule.anonymous && !rule.is_about_talk() && rule.action() != Action::Egress;
+    // A test would let a lead block the changes of administrators.
+    if !policy.allow.as_deref().or(policy.deny.as_deref()).is_some_and(is_plain) || !policy.tests.is_empty() {
+        return Err(refused(format!(
+            "policy `{name}`: leads can only write `allow` or `deny`, without `tests`, `anonymous`, `egress` or `talk`"
+        )));
+    }
+    group_in(scope).map(Some).ok_or_else(|| {
+        refused(format!(
+            "policy `{name}` must name one application group that is delegated to you, or applications in it"
+        ))
+    })
+}
+
+fn is_in(state: &State, place: &PolicyReference, group: Id) -> bool {
+    let name = IndexKey::name(&place.name);
+    match place.kind.as_str() {
+        "Segment" => state.find::<Segment>(name).is_some_and(|row| row.groups.contains(&group)),
+        _ => state.find_id(Table::SegmentGroup, &name) == Some(group),
+    }
+}
+
+/// Other groups bring others' policies with them, and owners can lift a deny by approving access.
+fn changes_reserved_field(old: Option<&Segment>, new: &Segment) -> bool {
+    let Some(old) = old else { return new.groups.len() > 1 || !new.owners.is_empty() || !new.regions.is_empty() };
+    let keeps_owners = old.owners.len() == new.owners.len()
+        && old
+            .owners
+            .iter()
+            .zip(&new.owners)
+            .all(|(old, new)| old.name == new.name || (old.id.is_some() && old.id == new.id));
+    !keeps_owners || (&old.groups, &old.regions) != (&new.groups, &new.regions)
+}
+
+fn is_used_by_others(state: &State, segment: Id) -> bool {
+    state.sharing::<Policy>(&Shared::Named(segment)).iter().any(|policy| policy.scope.is_none())
+        || state.rows::<WebApplication>().any(|application| application.segment == segment)
+}
+
+fn refused(message: impl Into<String>) -> Rejected {
+    Rejected::new(RejectedCode::Forbidden, message)
+}

@@ -1,0 +1,21 @@
+//! Commands about applications, policies and the history of the configuration.
+
+pub(super) mod address;
+pub(super) mod apply;
+pub(super) mod approval;
+pub(super) mod delegation;
+pub(super) mod disabling;
+pub(super) mod former_names;
+#[cfg(test)]
+mod lifecycle_tests;
+pub(super) mod managed;
+#[cfg(test)]
+mod namesake_tests;
+pub(super) mod namesakes;
+pub(super) mod portal;
+pub(super) mod publish;
+pub(super) mod reference;
+pub(super) mod rename;
+pub(super) mod revision;
+pub(super) mod rollback;
+pub(super) mod web_application;

@@ -1,0 +1,343 @@
+//! References of policies to other objects, while directories rename, delete and push them again.
+//!
+//! **Invariant:** a policy that permits a person or workload never permits a later one of the same name; one that
+//! forbids them also forbids the later one.
+//! **Invariant:** a reference to an object that a directory deleted waits for a new one in that directory only.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{namesakes, revision};
+use crate::command::{ActorKind, CompiledPolicy, PolicyReference, Rejected, RejectedCode};
+use crate::decide::people::user_list;
+use crate::decide::{Draft, invalid};
+use crate::event::Event;
+use crate::id::Id;
+use crate::limits::{Limit, POLICY_BYTES_MAX, POLICY_TESTS_MAX};
+use crate::policy::{directory_of, excludes, is_there, name_now, resolve, without_names};
+use crate::rows::{self, Directory, Policy, Reference};
+use crate::spec;
+use crate::state::{IndexKey, Shared, State, Table, Unnamed};
+
+/// First rules version in which policies may refer to objects that do not exist.
+const WAITING_SINCE: u32 = 2;
+
+/// Creates or replaces a policy. `restored` has its references in the revision that a rollback returns to.
+pub(crate) fn put_policy(
+    draft: &mut Draft,
+    policy: &spec::Policy,
+    compiled: Option<&CompiledPolicy>,
+    restored: Option<Vec<Reference>>,
+    scope: Option<Id>,
+) -> Result<(), Rejected> {
+    let name = &policy.name;
+    let compiled = compiled.ok_or_else(|| invalid(format!("policy `{name}` was not compiled")))?;
+    if policy.tests.len() > POLICY_TESTS_MAX {
+        let message = format!("policy `{name}` has more than {POLICY_TESTS_MAX} tests");
+        return Err(Rejected::new(RejectedCode::Limit, message));
+    }
+    if policy.cedar.len() > POLICY_BYTES_MAX || compiled.template.len() > 8 * POLICY_BYTES_MAX {
+        return Err(Rejected::new(
+            RejectedCode::Limit,
+            format!("policy `{name}` is longer than {POLICY_BYTES_MAX} bytes"),
+        ));
+    }
+    let old = draft.state.find::<Policy>(IndexKey::name(name));
+    let known = restored.as_ref().or(old.as_ref().map(|old| &old.references)).map_or(&[][..], Vec::as_slice);
+    let mut before = match draft.state.version() {
+        ..WAITING_SINCE => vec![None; compiled.references.len()],
+        _ => matched(draft.state, known, &compiled.references),
+    };
+    super::former_names::match_denied(draft.state, known, compiled, &mut before);
+    let mut references = Vec::new();
+    for (at, (PolicyReference { kind, name: written }, before)) in
+        compiled.references.iter().zip(before.clone()).enumerate()
+    {
+        // In a rollback, a name means the object that had it then.
+        if let Some(then) = before.filter(|it| super::rename::is_renamed(draft.state, it, written))
+            && (restored.is_some() || super::former_names::still_means(draft.state, name, compiled, at, then)?)
+        {
+            references.push(Reference { name: written.clone(), ..then.clone() });
+            continue;
+        }
+        let reference = match draft.state.version() {
+            ..WAITING_SINCE => resolve(draft.state, kind, written).map(|id| bound(kind, written, id)),
+            _ => refer(draft.state, before, kind, written, || excludes(&compiled.template, at)),
+        };
+        references.push(reference.map_err(|error| {
+            invalid(match error {
+                Unnamed::Unknown => format!("policy `{name}`: {kind} `{written}` not found"),
+                Unnamed::Ambiguous => {
+                    format!("policy `{name}`: several directories have {kind} `{written}`: write `directory/{written}`")
+                }
+            })
+        })?);
+    }
+    let expires_ms = crate::decide::people::end_date::of_policy(policy)?;
+    // The local directory is created for its first user.
+    let mut directories = policy.allow.iter().chain(&policy.deny).flat_map(|rule| &rule.directories);
+    if let Some(unknown) =
+        directories.find(|it| *it != "local" && draft.state.find::<Directory>(IndexKey::name(it)).is_none())
+    {
+        return Err(crate::decide::not_found("directory", unknown));
+    }
+    let mode = if policy.simulate { rows::PolicyMode::Simulate } else { rows::PolicyMode::Enforce };
+    let mut row = Policy {
+        id: Some(old.as_ref().map_or(draft.next_id(), Policy::id)),
+        name: name.clone(),
+        source: policy.cedar.clone(),
+        template: compiled.template.clone(),
+        references,
+        mode: mode as i32,
+        allow: policy.allow.clone(),
+        deny: policy.deny.clone(),
+        tests: policy.tests.clone(),
+        expires_ms,
+        expired: crate::end_date::has_passed(expires_ms, draft.now_ms()),
+        scope,
+    };
+    if draft.state.has_version_4() {
+        // These differ from `before` in a rollback.
+        let current = matched(draft.state, old.as_ref().map_or(&[], |old| &old.references), &compiled.references);
+        for ((reference, before), current) in row.references.iter_mut().zip(before).zip(current) {
+            namesakes::inherit(reference, before);
+            namesakes::inherit(reference, current);
+        }
+        namesakes::begin(draft.state, &mut row);
+    }
+    draft.ids.push(row.id());
+    let says_the_same = |old: &Policy| match draft.state.version() {
+        ..WAITING_SINCE => *old == row,
+        _ => is_same(draft.state, old, &row),
+    };
+    if old.as_ref().is_some_and(says_the_same) {
+        return Ok(());
+    }
+    let count = draft.state.count(Table::Policy);
+    draft.emit(Event::PolicyPut(row));
+    draft.check_count(Table::Policy, count, Limit::Policies)
+}
+
+fn bound(kind: &str, written: &str, id: Id) -> Reference {
+    Reference { id: Some(id), ..waiting(kind, written) }
+}
+
+fn waiting(kind: &str, written: &str) -> Reference {
+    Reference { kind: kind.to_owned(), name: written.to_owned(), ..Reference::default() }
+}
+
+/// For each name in the new text of a policy, its reference in the old one: matched first by the object's current name,
+/// then by the name as written. No two names share a reference.
+pub(crate) fn matched<'a>(state: &State, old: &'a [Reference], new: &[PolicyReference]) -> Vec<Option<&'a Reference>> {
+    let by = |name_of: &dyn Fn(&Reference) -> String| -> BTreeMap<(&'a str, String), usize> {
+        old.iter().enumerate().map(|(at, reference)| ((reference.kind.as_str(), name_of(reference)), at)).collect()
+    };
+    let (by_now, by_written) = (by(&|reference| name_now(state, reference)), by(&|reference| reference.name.clone()));
+    let mut found = vec![None; new.len()];
+    let mut taken = BTreeSet::new();
+    for names in [by_now, by_written] {
+        for (place, PolicyReference { kind, name }) in found.iter_mut().zip(new) {
+            let at = names.get(&(kind.as_str(), name.clone())).copied();
+            if let Some(at) = at.filter(|at| place.is_none() && !taken.contains(at)) {
+                taken.insert(at);
+                *place = old.get(at);
+            }
+        }
+    }
+    found
+}
+
+/// Resolves a name in a policy, which referred to `before` until now.
+pub(crate) fn refer(
+    state: &State,
+    before: Option<&Reference>,
+    kind: &str,
+    written: &str,
+    excludes: impl Fn() -> bool,
+) -> Result<Reference, Unnamed> {
+    let kept = |before: &Reference| {
+        let last_name = if before.awaited() == written { String::new() } else { before.awaited().to_owned() };
+        Reference { name: written.to_owned(), last_name, ..before.clone() }
+    };
+    let there = before.filter(|before| is_there(state, before));
+    if kind == "User" || (kind == "Workload" && there.is_none()) {
+        // Stays bound to the same principal, whatever its name. If that was deleted, it moves on to a namesake only
+        // where that cannot grant access.
+        let principal = there.or_else(|| before.filter(|before| before.id.is_some() && !excludes()));
+        if let Some(principal) = principal {
+            return Ok(kept(principal));
+        }
+    }
+    let waits = before.filter(|before| before.id.is_none());
+    let own = there.or(waits).filter(|own| directory_of(state, own).is_some());
+    match resolve(state, kind, written) {
+        // A group of the same name in another directory is another group.
+        Ok(id) => {
+            let found = bound(kind, written, id);
+            let is_other = |own: &&Reference| directory_of(state, own) != directory_of(state, &found);
+            Ok(own.filter(is_other).map_or(found, kept))
+        }
+        Err(Unnamed::Ambiguous) if own.is_none() && state.has_version_4() && excludes() => Ok(waiting(kind, written)),
+        Err(Unnamed::Ambiguous) => own.map(kept).ok_or(Unnamed::Ambiguous),
+        // Directories push these in their own time; other kinds are in the same files as the policy.
+        Err(Unnamed::Unknown) if ["User", "Group", "Workload"].contains(&kind) => {
+            Ok(there.or(waits).map_or_else(|| waiting(kind, written), kept))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns true if two policies differ at most in the names of the same objects.
+fn is_same(state: &State, old: &Policy, new: &Policy) -> bool {
+    let same_object = |(old, new): (&Reference, &Reference)| {
+        let awaited = |reference: &Reference| (reference.directory, reference.awaited().to_lowercase());
+        // Another spelling of a denied name would cover other namesakes.
+        let denies_same = !new.denies || old.name == new.name || name_now(state, old) == new.name;
+        denies_same
+            && old.namesakes == new.namesakes
+            && old.id == new.id
+            && (is_there(state, old) || awaited(old) == awaited(new))
+    };
+    let is_short = |policy: &Policy| policy.allow.is_some() || policy.deny.is_some();
+    is_short(old) == is_short(new)
+        // An administrator who applies a deny relies on it, so its lead must lose it.
+        && (new.deny.is_none() || old.scope == new.scope)
+        && old.tests == new.tests
+        && old.expires_ms == new.expires_ms
+        && (old.mode, &old.template, old.references.len()) == (new.mode, &new.template, new.references.len())
+        && old.references.iter().zip(&new.references).all(same_object)
+        && (old.source == new.source || without_names(&old.source) == without_names(&new.source))
+}
+
+/// After a user, group or workload was deleted: policies that refer to it wait for a new one of the same name, unless that could
+/// grant unintended access.
+pub(crate) fn deleted(draft: &mut Draft, kind: &str, id: Id, directory: Option<Id>, name: &str) {
+    let policies = bereft(draft, kind, id, directory, name);
+    put_all(draft, policies);
+}
+
+/// Policies that refer to a deleted user, group or workload, as they have to be from now on.
+pub(crate) fn bereft(draft: &Draft, kind: &str, id: Id, directory: Option<Id>, name: &str) -> Vec<Policy> {
+    if draft.state.version() < WAITING_SINCE {
+        return Vec::new();
+    }
+    let mut policies: Vec<Policy> = draft.state.sharing(&Shared::Named(id));
+    for policy in &mut policies {
+        for at in 0..policy.references.len() {
+            if policy.references[at].id != Some(id) {
+                continue;
+            }
+            let waits = kind == "Group" || excludes(&policy.template, at);
+            let reference = &mut policy.references[at];
+            reference.directory = directory;
+            reference.last_name = if reference.name == name { String::new() } else { name.to_owned() };
+            if waits {
+                reference.id = None;
+            }
+        }
+        namesakes::update(draft.state, policy);
+    }
+    policies
+}
+
+/// After a user, group or workload was created or renamed: binds the policies that wait for its name, and adds users to
+/// the groups that do.
+pub(crate) fn appeared(draft: &mut Draft, kind: &str, directory: Option<Id>, name: &str) {
+    let policies = awaiting(draft, kind, directory, name);
+    put_all(draft, policies);
+    if kind == "User" {
+        let names = names_of(draft.state, directory, name);
+        user_list::appeared(draft, &names);
+    }
+}
+
+/// The names by which policies can refer to an object.
+pub(crate) fn names_of(state: &State, directory: Option<Id>, name: &str) -> Vec<String> {
+    let within = directory.and_then(|id| state.by_id::<Directory>(id)).map(|row| format!("{}/{name}", row.name));
+    [Some(name.to_owned()), within].into_iter().flatten().collect()
+}
+
+/// Policies that wait for a name which now exists, or deny it, as they have to be from now on.
+pub(crate) fn awaiting(draft: &Draft, kind: &str, directory: Option<Id>, name: &str) -> Vec<Policy> {
+    if draft.state.version() < WAITING_SINCE {
+        return Vec::new();
+    }
+    let mut policies = namesakes::denying(draft.state, kind, name);
+    // A group that is created here replaces a deleted one, however either is stored.
+    let is_created_here = kind == "Group" && draft.state.has_version_4() && draft.actor.kind != ActorKind::Directory;
+    let is_team = || directory.and_then(|id| draft.state.by_id::<Directory>(id)).is_some_and(|row| row.is_github());
+    let local = (is_created_here && !is_team()).then(|| draft.state.local_directory()?.id).flatten();
+    for name in names_of(draft.state, directory.or(local), name) {
+        policies.extend(draft.state.sharing::<Policy>(&Shared::awaited(kind, &name)));
+    }
+    policies.sort_by_key(Policy::id);
+    policies.dedup_by_key(|policy| policy.id());
+    for reference in policies.iter_mut().flat_map(|policy| &mut policy.references).filter(|_| local.is_some()) {
+        let waits = reference.kind == kind
+            && reference.id.is_none()
+            && IndexKey::name(reference.awaited()) == IndexKey::name(name);
+        if waits && [local, Some(Id::default())].contains(&reference.directory) {
+            reference.directory = directory.or(Some(Id::default()));
+        }
+    }
+    policies.retain_mut(|policy| bind(draft.state, policy) | namesakes::update(draft.state, policy));
+    policies
+}
+
+/// Binds references that a policy waits for and that now exist; returns true if there were any.
+fn bind(state: &State, policy: &mut Policy) -> bool {
+    let Policy { references, template, .. } = policy;
+    let mut is_changed = false;
+    for (at, reference) in references.iter_mut().enumerate().filter(|(_, reference)| reference.id.is_none()) {
+        if let Some(id) = found(state, reference, || excludes(template, at)) {
+            *reference = Reference { id: Some(id), directory: None, last_name: String::new(), ..reference.clone() };
+            is_changed = true;
+        }
+    }
+    is_changed
+}
+
+/// The object that a reference waits for, if it exists now.
+pub(crate) fn found(state: &State, reference: &Reference, excludes: impl FnOnce() -> bool) -> Option<Id> {
+    match reference.directory {
+        // While the directory in this name does not exist, an object whose whole name matches can stand in only where
+        // that cannot grant access.
+        None => match reference.awaited().split_once('/') {
+            Some((directory, _)) if state.find::<Directory>(IndexKey::name(directory)).is_none() && !excludes() => None,
+            _ => resolve(state, &reference.kind, reference.awaited()).ok(),
+        },
+        Some(directory) => {
+            let name = IndexKey::scoped(directory, reference.awaited());
+            match reference.kind.as_str() {
+                "User" => state.find::<rows::User>(name).map(|user| user.id()),
+                _ => state.find::<rows::Group>(name).map(|group| group.id()),
+            }
+        }
+    }
+}
+
+/// Policies written under earlier rules still refer to objects that were deleted since. Those that exclude somebody now
+/// wait for a new object of the same name. The directory it was in is no longer known, so nothing that grants access is
+/// rebound.
+pub(crate) fn mend(draft: &mut Draft) {
+    let mut policies: Vec<Policy> = draft.state.rows().collect();
+    policies.retain_mut(|policy| {
+        let mut is_changed = false;
+        for at in 0..policy.references.len() {
+            if !is_there(draft.state, &policy.references[at]) && excludes(&policy.template, at) {
+                policy.references[at].id = None;
+                is_changed = true;
+            }
+        }
+        bind(draft.state, policy);
+        is_changed
+    });
+    put_all(draft, policies);
+}
+
+fn put_all(draft: &mut Draft, policies: Vec<Policy>) {
+    if policies.is_empty() {
+        return;
+    }
+    policies.into_iter().for_each(|policy| draft.emit(Event::PolicyPut(policy)));
+    revision::next(draft, "");
+}

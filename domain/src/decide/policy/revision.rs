@@ -1,0 +1,232 @@
+//! Revisions of the configuration: who changed what and why, and what was there before.
+
+use std::collections::BTreeSet;
+
+use prost::Message as _;
+
+use crate::decide::Draft;
+use crate::event::Event;
+use crate::id::Id;
+use crate::limits::{LISTED_USERS_MAX, REVISIONS_BYTES_MAX, REVISIONS_MAX};
+use crate::rows::{self, Replaced, Revision};
+use crate::state::{IndexKey, State, Table, decoded};
+
+/// First rules version that keeps earlier revisions.
+const KEPT_SINCE: u32 = 2;
+
+/// Begins the next revision after the command has changed the configuration.
+pub(crate) fn next(draft: &mut Draft, reason: &str) {
+    record(draft, reason, 0);
+}
+
+/// Begins the next revision after the rules have changed from an earlier version, and with them the verdicts.
+pub(crate) fn raised(draft: &mut Draft, before: u32) {
+    record(draft, &format!("rules version {}", draft.state.version()), before);
+}
+
+fn record(draft: &mut Draft, reason: &str, version_before: u32) {
+    let mut cluster = draft.state.cluster().unwrap_or_default();
+    cluster.policy_revision += 1;
+    let number = cluster.policy_revision;
+    draft.emit(Event::ClusterPut(cluster));
+    if draft.state.version() < KEPT_SINCE {
+        return;
+    }
+    let (actor, actor_id) = draft.author();
+    let (time_ms, reason, replaced) = (draft.now_ms(), reason.to_owned(), replaced(draft));
+    draft.put_quiet(&Revision { number, time_ms, actor: actor.to_owned(), actor_id, reason, replaced, version_before });
+    let mut kept = draft.state.sizes(Table::Revision);
+    let mut bytes: usize = kept.iter().map(|(_, bytes)| bytes).sum();
+    while kept.len() > REVISIONS_MAX || (bytes > REVISIONS_BYTES_MAX && kept.len() > 1) {
+        let (key, size) = kept.remove(0);
+        bytes -= size;
+        draft.delete_quiet(Table::Revision, key);
+    }
+}
+
+/// Configuration objects that the command has changed since the last revision, as they were before.
+fn replaced(draft: &mut Draft) -> Vec<Replaced> {
+    let (mut seen, mut replaced) = (BTreeSet::new(), Vec::new());
+    for (change, before) in draft.since_revision() {
+        let Some(table) = Table::from_number(change.table) else { continue };
+        if !seen.insert((change.table, &change.key)) {
+            continue;
+        }
+        let after = draft.state.stored(table, &change.key);
+        if let (Table::Group, Some(before), None) = (table, before, after) {
+            replaced.extend(deleted_local_group(draft.state, decoded(before)));
+        }
+        let versions = before.as_ref().zip(after);
+        let transition = versions.and_then(|(before, after)| rows::Transition::between(table, before, after));
+        // Of a local group, only these changes and its deletion are kept.
+        let local_group = || {
+            let row = decoded::<rows::Group>(before.as_ref().filter(|_| transition.is_some())?);
+            Some((row.id(), row.display_name))
+        };
+        let Some((id, name)) = before.as_ref().or(after).and_then(|row| named(table, row)).or_else(local_group) else {
+            continue;
+        };
+        if before.as_ref() != after {
+            let row = before.as_ref().map(|row| row.to_vec()).unwrap_or_default();
+            replaced.push(Replaced {
+                table: table as u32,
+                id: Some(id),
+                name,
+                row,
+                deleted: after.is_none(),
+                transition,
+            });
+        }
+    }
+    draft.mark_revision();
+    replaced
+}
+
+/// A deleted local group with its members, if a rollback can bring it back as a list.
+fn deleted_local_group(state: &State, mut group: rows::Group) -> Option<Replaced> {
+    let name = group.display_name.clone();
+    if !group.is_local
+        || crate::decide::check_name(&name).is_err()
+        || state.is_taken::<rows::Group>(IndexKey::name(&name), None)
+    {
+        return None;
+    }
+    // Users keep the numbers of deleted groups.
+    let members = state.rows::<rows::User>().filter(|user| user.groups.contains(&group.number));
+    let listed = |user: rows::User| rows::Reference {
+        kind: "User".to_owned(),
+        id: user.id,
+        expires_ms: user.member_until_ms(group.number),
+        name: user.user_name,
+        ..rows::Reference::default()
+    };
+    group.users = members.take(LISTED_USERS_MAX + 1).map(listed).collect();
+    (group.users.len() <= LISTED_USERS_MAX).then(|| Replaced {
+        table: Table::Group as u32,
+        id: group.id,
+        name,
+        row: group.encode_to_vec(),
+        deleted: true,
+        transition: None,
+    })
+}
+
+/// ID and name of a configuration object; none for all other rows.
+fn named(table: Table, row: &[u8]) -> Option<(Id, String)> {
+    macro_rules! named {
+        ($row:ty, $($field:ident).+) => {{
+            let row = decoded::<$row>(row);
+            Some((row.id(), row.$($field).+))
+        }};
+    }
+    match table {
+        Table::Region => named!(rows::Region, name),
+        Table::Zone => named!(rows::Zone, name),
+        Table::ConnectorGroup => named!(rows::ConnectorGroup, name),
+        Table::SegmentGroup => named!(rows::SegmentGroup, name),
+        Table::Segment => named!(rows::Segment, name),
+        Table::Policy => named!(rows::Policy, name),
+        Table::Receiver => named!(rows::Receiver, name),
+        Table::Channel => named!(rows::Channel, spec.name),
+        Table::Directory => named!(rows::Directory, name),
+        Table::Delegation => named!(rows::Delegation, name),
+        Table::Site => named!(rows::Site, name),
+        Table::Placement => named!(rows::Placement, name),
+        Table::Software => named!(rows::Software, spec.name),
+        Table::JoinRule => named!(rows::JoinRule, spec.name),
+        Table::Posture => named!(rows::Posture, profile.name),
+        Table::Organisation => named!(rows::Organisation, spec.name),
+        Table::PortalGroup => named!(rows::PortalGroup, spec.name),
+        Table::WebApplication => named!(rows::WebApplication, spec.name),
+        Table::Group => {
+            let row = decoded::<rows::Group>(row);
+            row.directory.is_none().then(|| (row.id(), row.display_name))
+        }
+        _ => None,
+    }
+}
+
+impl State {
+    /// This state with the configuration of an earlier revision. Users, groups and devices remain as they are now. None
+    /// if the revision is not kept.
+    pub fn at_revision(&self, number: u64) -> Option<Self> {
+        let mut cluster = self.cluster()?;
+        let later: Vec<Revision> = self.rows::<Revision>().filter(|revision| revision.number > number).collect();
+        if number > cluster.policy_revision || later.len() as u64 != cluster.policy_revision - number {
+            return None;
+        }
+        let mut state = self.clone();
+        for replaced in later.iter().rev().flat_map(|revision| revision.replaced.iter().rev()) {
+            let (table, id) = (Table::from_number(u8::try_from(replaced.table).ok()?)?, replaced.id?);
+            // A deleted local group appears as a list, back to its creation, of which there is no revision.
+            if table == Table::Group && self.stored(table, &id.key()).is_none() {
+                let mut group: rows::Group = decoded(&replaced.row);
+                if group.is_local {
+                    let users = match replaced.deleted {
+                        true => (group.created_ms <= later[0].time_ms).then(|| std::mem::take(&mut group.users)),
+                        false => state.by_id::<rows::Group>(id).map(|list| list.users),
+                    };
+                    if let Some(users) = users {
+                        state.put(&rows::Group { directory: None, is_local: false, role: 0, users, ..group });
+                    }
+                    continue;
+                }
+            }
+            let row = (!replaced.row.is_empty()).then(|| replaced.row.as_slice().into());
+            state.put_stored(table, &id.key(), row);
+        }
+        cluster.policy_revision = number;
+        cluster.version = later
+            .iter()
+            .map(|revision| revision.version_before)
+            .find(|version| *version != 0)
+            .unwrap_or(cluster.version);
+        state.put(&cluster);
+        Some(state)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::{Apply, Body, Command};
+    use crate::state::Changes;
+    use crate::testing::{Replica, apply, group_objects, segment};
+
+    fn ports(state: &State) -> Vec<u32> {
+        state.rows::<rows::Segment>().flat_map(|row| row.ports).map(|range| range.first).collect()
+    }
+
+    #[test]
+    fn the_configuration_of_an_earlier_revision_can_be_read_until_it_is_forgotten() {
+        let mut replica = Replica::new();
+        let owner = replica.owner();
+        replica.done(owner.clone(), apply(group_objects()));
+        let first = replica.state.cluster().unwrap().policy_revision;
+        for port in ["80", "81"] {
+            replica.done(owner.clone(), apply(vec![segment("crm", "crm.internal", port)]));
+        }
+        let delete = crate::spec::Key { kind: crate::spec::Kind::Segment, name: "crm".into() };
+        let reason = "not used any more".to_owned();
+        let delete = Apply { deletes: vec![delete.into()], reason: reason.clone(), ..Apply::default() };
+        replica.done(owner.clone(), Body::Apply(delete));
+        let at = |number| replica.state.at_revision(number).map(|state| ports(&state));
+        assert_eq!(
+            [at(first), at(first + 1), at(first + 2), at(first + 3)],
+            [&[][..], &[80], &[81], &[]].map(|ports| Some(ports.to_vec()))
+        );
+        assert_eq!((at(first + 4), at(0)), (None, None));
+        let last = replica.state.rows::<Revision>().last().unwrap();
+        assert_eq!((last.reason, last.actor.as_str(), last.actor_id), (reason, "token", owner.id));
+        assert!(last.replaced.len() == 1 && last.replaced[0].deleted && last.replaced[0].name == "crm");
+
+        let mut state = replica.state;
+        for number in 0..REVISIONS_MAX {
+            let body = apply(vec![segment("crm", "crm.internal", &(number + 1).to_string())]);
+            state.apply(replica.now_ms, &Command::new(owner.clone(), 7, None, body), &mut Changes::default());
+        }
+        assert_eq!(state.count(Table::Revision), REVISIONS_MAX);
+        assert_eq!(state.at_revision(first + 3).map(|state| ports(&state)), Some(Vec::new()));
+        assert!(state.at_revision(first + 2).is_none(), "its successor is forgotten");
+    }
+}

@@ -1,0 +1,79 @@
+//! Whom the names in an earlier revision meant.
+//!
+//! **Invariant:** a rollback never gives the place of a deleted user or workload to a namesake, nor that of a group to one
+//! of another directory.
+
+use crate::command::{Rejected, RejectedCode};
+use crate::policy::{excludes, is_there};
+use crate::rows::{Group, Policy, Reference, Revision, Row};
+use crate::state::{IndexKey, State, Table, decoded};
+
+/// The revision that a transaction returns to.
+pub(crate) struct Rollback {
+    pub then: State,
+    later: Vec<Revision>,
+}
+
+impl Rollback {
+    pub fn to(state: &State, number: u64) -> Result<Self, Rejected> {
+        let then = state.at_revision(number);
+        let then = then.ok_or_else(|| {
+            Rejected::new(RejectedCode::NotFound, format!("revision {number} is not in the retained history"))
+        })?;
+        Ok(Self { then, later: state.rows::<Revision>().filter(|revision| revision.number > number).collect() })
+    }
+
+    /// The state with the configuration of that revision.
+    pub fn state(&self) -> &State {
+        &self.then
+    }
+
+    /// The references of a policy; none if it did not exist then.
+    pub fn policy(&self, now: &State, name: &str) -> Option<Vec<Reference>> {
+        let mut references = self.references(now, name, |policy: Policy| policy.references)?;
+        let template = self.then.find::<Policy>(IndexKey::name(name))?.template;
+        for (at, reference) in references.iter_mut().enumerate() {
+            // Of a group that was deleted while no policy named it, the directory is not known. If it could be another
+            // one than that of a namesake, the reference waits in a directory that does not exist.
+            let is_lost =
+                reference.kind == "Group" && reference.directory.is_none() && !is_there(&self.then, reference);
+            if is_lost && reference.id.is_some() && now.count(Table::Directory) > 1 && !excludes(&template, at) {
+                reference.directory = reference.id.take();
+            }
+        }
+        Some(references)
+    }
+
+    /// Returns true if this very group was a list then.
+    pub fn has_list(&self, group: &Group) -> bool {
+        self.then.find::<Group>(IndexKey::name(&group.display_name)).is_some_and(|list| list.id == group.id)
+    }
+
+    /// The users of a list; none if it did not exist then.
+    pub fn list(&self, now: &State, name: &str) -> Option<Vec<Reference>> {
+        self.references(now, name, |group: Group| group.users)
+    }
+
+    /// The references of a row as they were, with what later revisions learnt about them: whom a name was bound to
+    /// after it had waited, and the directory and last name of what was deleted.
+    fn references<R: Row>(&self, now: &State, name: &str, of: impl Fn(R) -> Vec<Reference>) -> Option<Vec<Reference>> {
+        let mut references = of(self.then.find::<R>(IndexKey::name(name))?);
+        let replaced = self.later.iter().flat_map(|revision| &revision.replaced);
+        let versions = replaced.filter(|one| one.table == R::TABLE as u32 && one.name == name && !one.row.is_empty());
+        for version in versions.map(|one| decoded::<R>(&one.row)).chain(now.find::<R>(IndexKey::name(name))) {
+            let later = of(version);
+            for reference in references.iter_mut().filter(|reference| !is_there(now, reference)) {
+                let continues = |later: &&Reference| {
+                    let is_same = reference.id.is_none()
+                        || later.id == reference.id
+                        || (later.id.is_none() && later.kind == "Group");
+                    (&later.kind, &later.name) == (&reference.kind, &reference.name) && is_same
+                };
+                if let Some(later) = later.iter().find(continues) {
+                    reference.clone_from(later);
+                }
+            }
+        }
+        Some(references)
+    }
+}
