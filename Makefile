@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo tour test test-system test-interop test-long test-packages test-compose test-kubernetes test-desktops test-clouds chaos fuzz docs dist verify fix bench bench-agent bench-audit bench-client bench-cluster bench-gateway bench-overload bench-phone bench-policy bench-portal bench-scale bench-session bench-sync
+.PHONY: help demo tour test test-system test-interop test-all test-long test-updater test-packages test-compose test-kubernetes test-desktops test-clouds chaos fuzz docs dist verify fix bench bench-agent bench-audit bench-client bench-cluster bench-gateway bench-overload bench-phone bench-policy bench-portal bench-scale bench-session bench-sync
 
 help: ## List these commands
 	@sed -n 's/^\([a-z-]*\): ## \(.*\)/\1|\2/p' $(MAKEFILE_LIST) | while IFS='|' read -r name text; do printf '  make %-15s %s\n' "$$name" "$$text"; done
@@ -27,12 +27,8 @@ test-interop: ## Tests against browsers, third-party servers and released builds
 	@scripts/bootstrap
 	@scripts/test interop $(ARGS)
 
-test-long: ## All three with more seeds, rounds and kills, and an hour of churn; needs root
-	@scripts/bootstrap
-	SELVEDGE_LONG=1 SELVEDGE_ACCESS_S=1200 PROPTEST_RNG_SEED=$(shell date +%s) scripts/test fast
-	@SELVEDGE_LONG=1 scripts/test system
-	@SELVEDGE_LONG=1 scripts/test interop
-	@scripts/bench bench-scale --thousands 1 --soak 60
+test-all: ## Every suite in this list, which takes hours; resumes, and ARGS=--status only prints the results; needs root
+	@scripts/test-all $(ARGS)
 
 chaos: ## Every fault scenario on real processes, 300 simulated seeds, and the planted bugs; needs root
 	@scripts/bootstrap
@@ -49,8 +45,10 @@ dist: ## Packages and images for Linux, an MSI and macOS archives, in target/dis
 	@scripts/bootstrap
 	@scripts/dist
 
-test-packages: dist ## Install them on machines with systemd, as the install page says; needs root
-	@scripts/test-packages
+test-updater: ## Update machines with systemd through the root updater, with a development build; needs root
+	@scripts/bootstrap
+	@scripts/selvedge --version
+	@. scripts/env.sh && PROGRAM="$$target/debug/selvedge" scripts/test-packages update
 
 test-compose: ## Run the compose files and the set-ups behind web servers, as the docs say; needs root
 	@scripts/test-compose
@@ -70,6 +68,16 @@ test-desktops: ## Run the Windows client under Wine against real clusters, link 
 verify: ## Check formatting, lints, docs, licences and unused dependencies, and run the tests; changes nothing
 	@scripts/bootstrap --verify
 	@scripts/verify
+
+test-packages: dist ## Install the packages on machines with systemd, as the install page says; needs root
+	@scripts/test-packages
+
+test-long: ## The three tiers with more seeds, rounds and kills, and an hour of churn; needs root
+	@scripts/bootstrap
+	SELVEDGE_LONG=1 SELVEDGE_ACCESS_S=1200 PROPTEST_RNG_SEED=$(shell date +%s) scripts/test fast
+	@SELVEDGE_LONG=1 scripts/test system
+	@SELVEDGE_LONG=1 scripts/test interop
+	@scripts/bench bench-scale --thousands 1 --soak 60
 
 fix: ## Apply the formatter and automatic lint fixes, and update the features that all tests share
 	@scripts/bootstrap --verify

@@ -21,12 +21,5 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      # A newer Clippy has new lints, which would fail unrelated changes.
-      - name: Install the Rust version of Cargo.toml
-        run: |
-          version="$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)"
-          rustup toolchain install "$version" --profile minimal --component clippy --component rustfmt
-          rustup default "$version"
-      # Some tests run the binary as another user.
-      - run: chmod o+x "$HOME"
+      - uses: ./.github/actions/prepare
       - run: sudo --preserve-env env "HOME=$HOME" "PATH=$PATH" .ci/run

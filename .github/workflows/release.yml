@@ -19,8 +19,11 @@ jobs:
   test:
     uses: ./.github/workflows/ci.yml
 
+  suites:
+    uses: ./.github/workflows/nightly.yml
+
   build:
-    needs: test
+    needs: [test, suites]
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     steps:
@@ -35,12 +38,7 @@ jobs:
           grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
           mkdir -p ~/.config/selvedge-release
           tr -d '\r' <<<"${RELEASE_PUB:?set this repository variable}" >~/.config/selvedge-release/release.pub
-      # scripts/tool pins cargo-zigbuild and Zig to versions that work with it.
-      - name: Install the Rust version of Cargo.toml
-        run: |
-          version="$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)"
-          rustup toolchain install "$version" --profile minimal
-          rustup default "$version"
+      - uses: ./.github/actions/prepare
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
