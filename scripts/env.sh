@@ -1,5 +1,5 @@
 # Sourced by the other scripts: sets directories, the Rust toolchain and the number of build jobs.
-# Sets root, target, tools, cache, releases and jobs; exports CARGO_BUILD_JOBS and, if needed, CARGO_TARGET_DIR and RUSTUP_TOOLCHAIN.
+# Sets root, target, tools, cache, releases and jobs; exports CARGO_BUILD_JOBS, SELVEDGE_COMMIT and, if needed, CARGO_TARGET_DIR and RUSTUP_TOOLCHAIN.
 # shellcheck shell=bash
 # shellcheck disable=SC2034 # read by the scripts that source this one
 
@@ -19,7 +19,26 @@ target="${CARGO_TARGET_DIR:-$root/target}"
 tools="$target/tools"
 # Shared by all clones.
 cache="${XDG_CACHE_HOME:-${HOME:-/root}/.cache}/selvedge"
-releases=(a2e68fc 3fe4da7 d7d5ee2)
+# Oldest first; docs/reference/compatibility.md has their versions.
+releases=(a2e68fc 3fe4da7 d7d5ee2 e206132c)
+
+# Prints the commit of the working tree, with `-dirty` if files differ from it. Fails outside a clone.
+current_commit() {
+  local commit
+  [[ -e $root/.git ]] && commit="$(git -C "$root" rev-parse --short=8 HEAD 2>/dev/null)" || return 1
+  echo "$commit$(git -C "$root" --no-optional-locks status --porcelain --untracked-files=no | sed -n '1s/.*/-dirty/p')"
+}
+
+# `--version` prints this. A new value recompiles the two programs, so it is renewed only after a file has changed.
+if [[ -z ${SELVEDGE_COMMIT+set} ]]; then
+  if [[ -s $target/commit && -z $(find "$root" \( -name .git -o -name target -o -path "$target" \) -prune -o -newer "$target/commit" -print -quit) ]]; then
+    SELVEDGE_COMMIT="$(<"$target/commit")"
+  else
+    # Ignored: there may be no clone, or no target directory to write to.
+    SELVEDGE_COMMIT="$(current_commit | tee "$target/commit" 2>/dev/null)" || true
+  fi
+  export SELVEDGE_COMMIT
+fi
 
 conda_command() { command -v micromamba || command -v mamba || command -v conda; }
 
