@@ -8,7 +8,7 @@ use std::process::Command;
 
 /// Each crate by its folder, and the crates directly below it. It may use those and all that they may use, and no other, in
 /// tests and build scripts too.
-const ARROWS: [(&str, &[&str]); 32] = [
+const ARROWS: [(&str, &[&str]); 36] = [
     ("lib/types", &[]),
     ("proto", &[]),
     ("lib/acme", &["proto", "lib/types"]),
@@ -20,7 +20,11 @@ const ARROWS: [(&str, &[&str]); 32] = [
     ("broker/core", &["cluster", "lib/update"]),
     ("broker/audit", &["broker/core", "lib/api"]),
     ("broker/edge", &["broker/audit"]),
-    ("broker/web", &["broker/edge", "lib/acme"]),
+    ("broker/context", &["broker/edge"]),
+    ("broker/identity", &["broker/context"]),
+    ("broker/scim", &["broker/context"]),
+    ("broker/jobs", &["broker/identity", "broker/scim", "lib/acme"]),
+    ("broker/web", &["broker/jobs"]),
     ("broker/console", &["broker/web"]),
     ("broker", &["broker/console"]),
     ("lib/link", &["proto", "lib/types", "lib/update"]),

@@ -182,7 +182,7 @@ pub(super) fn count(number: usize, what: &str) -> String {
 }
 
 /// A path with a query.
-pub(super) fn link(path: &str, query: &[(&str, &str)]) -> String {
+pub fn link(path: &str, query: &[(&str, &str)]) -> String {
     let mut url = reqwest::Url::parse("https://console.invalid").expect("a valid URL");
     url.set_path(path);
     url.query_pairs_mut().extend_pairs(query);

@@ -76,7 +76,7 @@ impl Guide {
             Topic::SignIn => Some(("Redirect URI", "callback")),
             Topic::LdapSync | Topic::GoogleSync | Topic::Scim | Topic::Receiver => None,
         };
-        let own = &visitor.ask.context.login.public_url;
+        let own = &visitor.ask.context.public_url;
         Some(Instructions { guide, url: url.map(|(name, path)| (name, format!("{own}/login/{path}"))) })
     }
 

@@ -9,7 +9,8 @@ use axum::response::{IntoResponse as _, Redirect, Response};
 use crate::frame::stopped;
 use crate::team;
 
-pub(super) const PAGES: &[&str] = &[
+/// The pages that a team lead may open.
+pub const PAGES: &[&str] = &[
     team::PATH,
     "/console/act",
     "/console/audit",

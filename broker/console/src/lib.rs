@@ -65,8 +65,8 @@ mod start;
 mod target;
 mod tasks;
 mod team;
-#[cfg(test)]
-mod tests;
+#[doc(hidden)]
+pub mod testing;
 mod trials;
 mod updates;
 mod visitor;

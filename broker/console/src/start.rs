@@ -84,7 +84,7 @@ pub(super) async fn page(visitor: Visitor) -> Result<Response, Response> {
         left => format!("{} left to set up your first application", count(left, "step")),
     };
     let frame = Frame::new(&visitor, "/console", title, "selvedge app create HOST:PORT --allow GROUP").live();
-    Ok(show(StatusCode::OK, &Page { frame, steps, download: format!("{}/download", ask.context.login.public_url) }))
+    Ok(show(StatusCode::OK, &Page { frame, steps, download: format!("{}/download", ask.context.public_url) }))
 }
 
 fn permits(object: &Object) -> bool {

@@ -19,7 +19,8 @@ use crate::listing::{self, Row, Search, Table};
 use crate::objects::of_kind;
 use crate::visitor::{RefusalPage as _, Visitor};
 
-pub(super) const PATH: &str = "/console/team";
+/// The page of a team lead's applications.
+pub const PATH: &str = "/console/team";
 
 #[derive(Default, Deserialize)]
 #[serde(default)]

@@ -244,7 +244,7 @@ pub(super) async fn through_provider(
     Extension(Source(source)): Extension<Source>,
     Query(Wanted { next }): Query<Wanted>,
 ) -> Response {
-    match for_console(&context, source.ip(), &next) {
+    match for_console(&context.identity, source.ip(), &next) {
         Ok(url) => Redirect::to(&url).into_response(),
         Err(problem) => stopped(StatusCode::SERVICE_UNAVAILABLE, "Try again in a few seconds", &problem.detail),
     }
@@ -252,7 +252,7 @@ pub(super) async fn through_provider(
 
 /// Ends the visitor's login. A token stays valid.
 pub(super) async fn sign_out(Visitor { ask, .. }: Visitor) -> Response {
-    let response = match end_login_with(&ask.context, &ask.credential, Source(ask.source)).await {
+    let response = match end_login_with(&ask.context.identity, &ask.credential, Source(ask.source)).await {
         Ok(()) => Redirect::to("/console/sign-in").into_response(),
         Err(problem) => stopped(StatusCode::SERVICE_UNAVAILABLE, "Signed out only in this browser", &problem.detail),
     };

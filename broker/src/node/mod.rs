@@ -417,25 +417,25 @@ impl Broker {
         let admin_api = home.roles.contains(&BrokerRole::Web).then(|| web::admin_api(context.clone()));
         let _ = admin_hook.set((context.clone(), admin_api));
         let is_test = matches!(config.preset, Preset::Test | Preset::TestSlow);
-        let alerts = web::alerts::watch(context.clone(), config.node_dir(), is_test);
+        let alerts = web::alerts::watch(context.jobs.clone(), config.node_dir(), is_test);
         tasks.spawn(stop.clone().run_until_cancelled_owned(alerts));
-        tasks.spawn(stop.clone().run_until_cancelled_owned(web::ca::drive(context.clone())));
-        tasks.spawn(stop.clone().run_until_cancelled_owned(web::updates::drive(context.clone())));
-        tasks.spawn(stop.clone().run_until_cancelled_owned(web::alerts::record_availability(context.clone())));
+        tasks.spawn(stop.clone().run_until_cancelled_owned(web::ca::drive(context.jobs.clone())));
+        tasks.spawn(stop.clone().run_until_cancelled_owned(web::updates::drive(context.jobs.clone())));
+        tasks.spawn(stop.clone().run_until_cancelled_owned(web::alerts::record_availability(context.jobs.clone())));
         if home.roles.contains(&BrokerRole::Web) {
             let interval = if is_test { TEST_CHECK_INTERVAL } else { login::CHECK_INTERVAL };
             let source = config.backup_source(&sources.file, &loaded.shown);
-            tasks.spawn(web::backup::schedule(context.clone(), source, stop.clone()));
-            tasks.spawn(login::recheck(context.clone(), interval, stop.clone()));
-            tasks.spawn(stop.clone().run_until_cancelled_owned(web::mirror_releases(context.clone())));
+            tasks.spawn(web::backup::schedule(context.jobs.clone(), source, stop.clone()));
+            tasks.spawn(login::recheck(context.identity.clone(), interval, stop.clone()));
+            tasks.spawn(stop.clone().run_until_cancelled_owned(web::mirror_releases(context.jobs.clone())));
             tasks.spawn(stop.clone().run_until_cancelled_owned(context.clone().announce_packages()));
         }
         let reload =
             Arc::new(Reload::new(sources, set_log, loaded.shown, edge.clone(), log.clone(), certificates.clone()));
         tasks.spawn(context.totals.clone().run(cluster.clone(), config.name.clone(), stop.clone()));
-        tasks.spawn(web::notify::run(context.clone(), stop.clone()));
-        tasks.spawn(web::record_overload(context.clone(), stop.clone()));
-        let updater = web::update_broker(context.clone(), config.data_dir.clone());
+        tasks.spawn(web::notify::run(context.jobs.clone(), stop.clone()));
+        tasks.spawn(web::record_overload(context.jobs.clone(), stop.clone()));
+        let updater = web::update_broker(context.jobs.clone(), config.data_dir.clone());
         tasks.spawn(stop.clone().run_until_cancelled_owned(updater));
         let serve =
             |certificates| web::Web::serve(context, selvedge_broker_console::console(), listeners.web, certificates);

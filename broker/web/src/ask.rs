@@ -12,6 +12,8 @@ use axum::http::{Request, StatusCode, header};
 use futures::future::join_all;
 use selvedge_api::List;
 use selvedge_api::problem::Problem;
+use selvedge_broker_context::route::Source;
+use selvedge_broker_jobs::{health, releases};
 use selvedge_cluster::Caller;
 use selvedge_domain::rows::{Broker, BrokerRole};
 use selvedge_proto::relay::admin_client::AdminClient;
@@ -25,12 +27,9 @@ use serde::de::DeserializeOwned;
 use tonic::Status;
 use tower::ServiceExt as _;
 
-use crate::api::health;
-use crate::listener::Source;
-use crate::{Context, download};
+use crate::Context;
+pub use selvedge_broker_context::ANSWER_TIMEOUT;
 
-/// How long another broker may take: a page is shown without those that take longer.
-pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Largest answer.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 
@@ -72,7 +71,8 @@ impl admin_server::Admin for AdminService {
 
     async fn findings(&self, request: tonic::Request<FindingsRequest>) -> Result<tonic::Response<AskReply>, Status> {
         let context = self.context_for(&request)?;
-        let found = health::of_this_broker(context).await.map_err(|error| Status::internal(error.to_string()))?;
+        let found =
+            health::of_this_broker(context.jobs.clone()).await.map_err(|error| Status::internal(error.to_string()))?;
         let body = serde_json::json!(found).to_string().into_bytes();
         Ok(tonic::Response::new(AskReply { status: StatusCode::OK.as_u16().into(), body }))
     }
@@ -82,10 +82,10 @@ impl admin_server::Admin for AdminService {
         if request.get_ref().refresh {
             // In a task of its own, because a silent broker makes this outlast the caller's time limit.
             let context = context.clone();
-            let gathered = tokio::spawn(async move { crate::sync::gather(&context).await });
+            let gathered = tokio::spawn(async move { selvedge_broker_scim::sync::gather(&context.scim).await });
             gathered.await.map_err(|error| Status::internal(error.to_string()))?;
         }
-        let body = context.syncs.encoded().map_err(|error| Status::internal(error.to_string()))?;
+        let body = context.scim.syncs.encoded().map_err(|error| Status::internal(error.to_string()))?;
         Ok(tonic::Response::new(AskReply { status: StatusCode::OK.as_u16().into(), body }))
     }
 
@@ -94,7 +94,7 @@ impl admin_server::Admin for AdminService {
         request: tonic::Request<ReleasesRequest>,
     ) -> Result<tonic::Response<ReleasesReply>, Status> {
         let context = self.context_for(&request)?;
-        Ok(tonic::Response::new(ReleasesReply { releases: download::held_releases(&context.site).await }))
+        Ok(tonic::Response::new(ReleasesReply { releases: releases::held_releases(&context.jobs.site).await }))
     }
 
     async fn release_chunk(
@@ -102,7 +102,7 @@ impl admin_server::Admin for AdminService {
         request: tonic::Request<ReleaseChunkRequest>,
     ) -> Result<tonic::Response<ReleaseChunkReply>, Status> {
         let context = self.context_for(&request)?;
-        let data = download::read_chunk(&context.site, request.get_ref()).await?;
+        let data = releases::read_chunk(&context.jobs.site, request.get_ref()).await?;
         Ok(tonic::Response::new(ReleaseChunkReply { data }))
     }
 
@@ -110,7 +110,7 @@ impl admin_server::Admin for AdminService {
         &self,
         request: tonic::Request<BrokerUpdateRequest>,
     ) -> Result<tonic::Response<BrokerUpdate>, Status> {
-        let update = self.context_for(&request)?.release_status.update.lock().clone();
+        let update = self.context_for(&request)?.jobs.release_status.update.lock().clone();
         update.map(tonic::Response::new).ok_or_else(starting)
     }
 }
@@ -156,8 +156,8 @@ pub struct Refused {
     pub why: String,
 }
 
-impl From<crate::Problem> for Refused {
-    fn from(problem: crate::Problem) -> Self {
+impl From<selvedge_broker_context::Problem> for Refused {
+    fn from(problem: selvedge_broker_context::Problem) -> Self {
         let status = StatusCode::from_u16(problem.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         Self { status, why: problem.detail.to_string() }
     }
@@ -193,6 +193,15 @@ impl<T: List> Answers<T> {
 }
 
 impl Ask {
+    /// Questions to all brokers on behalf of this caller.
+    pub(crate) fn for_caller(
+        caller: &selvedge_broker_context::auth::Caller,
+        context: &Arc<Context>,
+        Api(api): Api,
+    ) -> Self {
+        Self { context: context.clone(), api, credential: caller.credential.reveal().to_owned(), source: caller.source }
+    }
+
     /// Asks this broker.
     pub async fn own<T: DeserializeOwned>(&self, path: &str) -> Result<T, Refused> {
         read(answer(self.api.clone(), self.question("GET", path, Vec::new())).await)

@@ -1,6 +1,7 @@
 //! The OpenAPI document, generated from the handlers.
 
 use axum::http::StatusCode;
+use selvedge_broker_context::read::mode_name;
 use selvedge_cluster::Mode;
 use utoipa::openapi::header::HeaderBuilder;
 use utoipa::openapi::path::{Operation, ParameterBuilder, ParameterIn};
@@ -12,7 +13,6 @@ use utoipa::openapi::{
 };
 
 use super::api;
-use super::read::mode_name;
 
 /// The administrators' API as an OpenAPI 3.1 document.
 pub fn document() -> OpenApi {

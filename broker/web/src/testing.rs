@@ -6,18 +6,18 @@ use axum::Router;
 use axum::body::Body;
 use axum::http::{Request, Response, StatusCode, header};
 use http_body_util::BodyExt as _;
-use selvedge_broker_audit as audit;
-use selvedge_broker_core::decision::Decider;
+use selvedge_broker_context::route::Source;
 use selvedge_broker_core::testing::SingleBroker;
 use selvedge_domain::rows::Token;
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Actor, Asker, Body as Asked, Credential};
-use selvedge_proto::tls;
 use serde_json::{Value, json};
 use tower::ServiceExt as _;
 
-use crate::{Console, Context, Parts, Source, router};
-
+pub use crate::api::people::invitations::deliver;
+pub use crate::api::people::leads::has_session;
+use crate::server::router;
+use crate::{Console, Context, Site, oidc, saml};
 pub use selvedge_broker_core::testing::{DOMAIN, OWNER};
 
 pub struct Server {
@@ -51,16 +51,14 @@ impl Server {
     }
 
     /// The same, with cluster keys that seal secrets.
-    #[cfg(test)]
-    pub(crate) async fn with_secrets() -> Self {
+    pub async fn with_secrets(dir: &std::path::Path) -> Self {
         use selvedge_broker_core::issuer::Seal;
         use selvedge_broker_core::secrets::{SealingKey, Secrets};
         use selvedge_domain::Asker;
         use selvedge_domain::command::{Body, PutSealingKey};
         use selvedge_domain::rows::SecretScope;
 
-        let dir = tempfile::tempdir().unwrap();
-        let key = SealingKey::load_or_make(dir.path(), &Seal::File(dir.path().join("seal.key"))).unwrap();
+        let key = SealingKey::load_or_make(dir, &Seal::File(dir.join("seal.key"))).unwrap();
         let mut broker = SingleBroker::new().await;
         let publish = Body::PutSealingKey(PutSealingKey { public_key: key.public().to_vec() });
         broker.cluster.propose(Asker::BROKER, publish, None).await.unwrap();
@@ -73,27 +71,9 @@ impl Server {
     }
 
     pub fn of(broker: SingleBroker, console: Console) -> Self {
-        let (cluster, secrets) = (broker.cluster.clone(), broker.secrets.clone());
-        let log = audit::Log::new(broker.journal.clone(), tls::system_time());
-        let exporter = audit::Exporter::new(cluster.clone(), log.clone(), secrets.clone(), None, None, "b1".to_owned());
-        let context = Context::new(Parts {
-            site: crate::Site::default(),
-            cluster,
-            decider: Decider::new(),
-            edge: None,
-            routing: None,
-            audit: log,
-            issuer: Some(broker.issuer.clone()),
-            anchors: broker.anchors.clone(),
-            secrets,
-            exporter,
-            login: crate::login::Settings {
-                public_url: "https://login.demo.test".to_owned(),
-                providers: Arc::new(crate::oidc::Providers::new(true)),
-                saml: Arc::new(crate::saml::Providers::new(true)),
-                admin_from: vec![selvedge_domain::segment::parse_network("127.0.0.0/8").unwrap()],
-            },
-        });
+        let providers = Arc::new(oidc::Providers::new(true));
+        let shared = selvedge_broker_context::testing::context(&broker);
+        let context = Context::of(shared, providers, Arc::new(saml::Providers::new(true)), Site::default());
         let router = router::router(context.clone(), console);
         Self { context, broker, router }
     }
@@ -169,7 +149,15 @@ impl Server {
 
     /// Makes the broker shed scans.
     pub fn make_busy(&self) {
-        self.context.overload.force(selvedge_broker_core::overload::Level::Busy);
+        self.context.limits.overload.force(selvedge_broker_core::overload::Level::Busy);
+    }
+
+    pub fn followers(&self) -> &tokio::sync::Semaphore {
+        &self.context.followers
+    }
+
+    pub fn imports(&self) -> &crate::api::people::import_progress::Imports {
+        &self.context.imports
     }
 
     pub fn records(&self) -> Vec<Value> {

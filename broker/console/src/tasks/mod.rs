@@ -223,7 +223,7 @@ impl Request {
 
     async fn scim_token(&self) -> Outcome<ShownOnce> {
         let made = self.create_directory().await?;
-        let url = format!("{}{}", self.visitor.ask.context.login.public_url, made.scim_path);
+        let url = format!("{}{}", self.visitor.ask.context.public_url, made.scim_path);
         let instructions = Guide::instructions(&self.visitor, &self.values);
         let texts = vec![("Base URL", url), ("Token", made.token)];
         Ok(ShownOnce { instructions, ..self.connect_directory(&made.name, texts) })

@@ -125,7 +125,7 @@ impl Request {
         let context = &self.visitor.ask.context;
         let is_google = self.task.name == GOOGLE.name;
         let config = Config {
-            url: context.login.public_url.clone(),
+            url: context.public_url.clone(),
             pin: (!context.is_trusted()).then(|| context.anchors.pin().to_string()),
             token_file: "token",
             ldap: (!is_google).then(|| self.ldap()).transpose()?,

@@ -89,15 +89,16 @@ impl Server {
             }
             Request::RewindTime => socket::send(&mut stream, &self.rewind_time(uid).await.map_err(text)).await,
             Request::Ca(request) => {
-                let reply = async { ca::answer_local(self.context()?, uid, *request).await };
+                let reply = async { ca::answer_local(&self.context()?.jobs, uid, *request).await };
                 socket::send(&mut stream, &reply.await.map_err(detail)).await
             }
             Request::PreviewEmergency(theft) => {
-                let reply = async { emergency::preview(self.context()?, &theft, &self.key()?).await };
+                let reply = async { emergency::preview(&self.context()?.jobs, &theft, &self.key()?).await };
                 socket::send(&mut stream, &reply.await.map_err(detail)).await
             }
             Request::Emergency(theft, successor) => {
-                let reply = async { emergency::rotate(self.context()?, uid, &theft, &self.key()?, *successor).await };
+                let reply =
+                    async { emergency::rotate(&self.context()?.jobs, uid, &theft, &self.key()?, *successor).await };
                 socket::send(&mut stream, &reply.await.map_err(detail)).await
             }
         }

@@ -1,79 +1,15 @@
 //! The administrators' API: one file per resource, one table of routes.
 
-mod access;
-mod access_health;
-mod accounts;
-pub mod activity;
-mod agents;
-mod audit;
-mod backups;
-mod brokers;
-mod builds;
-mod ca;
-mod certificate;
-mod channels;
-mod config;
-mod delegation_health;
-mod deleting;
-mod directories;
-mod disabling;
-mod end_dates;
-mod ends;
-mod entitled;
-mod events;
-mod explain;
-pub mod flows;
-mod gateways;
-mod group_names;
-pub mod health;
-mod identity_health;
-pub(crate) mod import_progress;
-mod invitations;
-mod join_rules;
-mod keys;
-pub(crate) mod leads;
-mod leavers;
-mod lifecycle;
-mod logins;
-mod machines;
-mod made;
-mod managed;
-pub(crate) mod names;
-pub(crate) mod network_health;
-mod objects;
-pub(crate) mod own_health;
-mod people;
-mod phones;
-mod portal_tokens;
-mod portals;
-mod posture;
-mod preview;
-mod reach;
-mod readmissions;
-mod receivers;
-mod released_cli;
-mod requests;
-pub mod review;
-mod revisions;
-mod sealing;
-mod secret_keys;
-mod sessions;
-mod simulate;
-mod software;
-pub mod steps;
-mod surprises;
-mod sync;
-mod talk;
-mod totals;
-mod unresolved;
-mod updates;
-pub mod usage;
-pub mod user_export;
-mod web_surprises;
-mod whoami;
+pub(crate) mod audit;
+pub(crate) mod cluster;
+pub(crate) mod machines;
+pub(crate) mod people;
+pub(crate) mod policy;
 
 use std::sync::Arc;
 
+use selvedge_broker_context::Problem;
+use selvedge_broker_context::auth::Need;
 use selvedge_cluster::Mode;
 use selvedge_domain::{Id, Permission};
 use utoipa::openapi::RefOr;
@@ -82,12 +18,25 @@ use utoipa::openapi::schema::Schema;
 use utoipa_axum::router::UtoipaMethodRouter;
 use utoipa_axum::routes;
 
-use super::auth::Need;
-use super::router::Route;
-use super::{Context, Problem};
+use super::Context;
+use crate::Route;
+pub use audit::{activity, flows, review};
+use audit::{channels, events, receivers, totals};
+pub use cluster::health;
+use cluster::{backups, brokers, ca, certificate, secret_keys};
+use machines::{
+    agents, deleting, ends, gateways, join_rules, phones, portals, posture, readmissions, sessions, updates,
+};
+pub use people::user_export;
+use people::{
+    access, accounts, directories, disabling, end_dates, import_progress, invitations, keys, logins, made,
+    portal_tokens, requests, sync, whoami,
+};
+use policy::{config, explain, reach, revisions, simulate, talk};
+pub use policy::{steps, usage};
 
 /// An API route with its OpenAPI description.
-pub(super) struct Described {
+pub struct Described {
     /// The route.
     pub route: Route,
     /// Its schemas.
@@ -97,7 +46,8 @@ pub(super) struct Described {
 }
 
 /// All routes of the API with the permission that each requires. A handler missing from this list is not served.
-pub(super) fn routes() -> Vec<Described> {
+#[doc(hidden)]
+pub fn routes() -> Vec<Described> {
     use Permission::{Disable, Enrol, ListKeys, Manage, Own, Read, Report};
     vec![
         for_leads(local(entry(Read, routes!(openapi)))),
@@ -290,16 +240,6 @@ fn id_of(text: &str) -> Result<Id, Problem> {
 /// Parses a node ID from a path.
 fn node_of(text: &str) -> Result<u64, Problem> {
     text.parse().map_err(|_| Problem::invalid("the node ID must be a decimal number"))
-}
-
-/// The first few of a list, for a message: "`a`, `b`, `c` and 4 more segments".
-fn some_of(names: &[String], what: &str) -> String {
-    const SHOWN: usize = 3;
-    let shown: Vec<String> = names.iter().take(SHOWN).map(|name| format!("`{name}`")).collect();
-    match names.len().saturating_sub(SHOWN) {
-        0 => shown.join(", "),
-        more => format!("{} and {more} more {what}", shown.join(", ")),
-    }
 }
 
 fn no_randomness() -> Problem {

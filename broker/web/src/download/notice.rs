@@ -16,7 +16,7 @@ impl Context {
         let Some(edge) = &self.edge else { return };
         loop {
             let mut newest: BTreeMap<String, Version> = BTreeMap::new();
-            for package in self.offered_packages().await {
+            for package in super::offered_packages(&self.jobs).await {
                 let Ok(version) = package.version.parse::<Version>() else { continue };
                 let platform = package.system.name().to_lowercase();
                 if newest.get(&platform).is_none_or(|known| *known < version) {

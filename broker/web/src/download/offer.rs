@@ -1,8 +1,7 @@
 //! What the download page offers to a visitor. It does no I/O.
 
 use askama::Template;
-
-use super::folder::{Package, System};
+use selvedge_broker_jobs::releases::folder::{Package, System};
 
 /// The download page: one offer for each system, the visitor's first.
 #[derive(Template)]

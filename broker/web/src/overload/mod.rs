@@ -1,4 +1,4 @@
-//! Load shedding at the web listener, and what operators see of a broker's overload.
+//! Load shedding at the web listener.
 //!
 //! **Invariant:** a request that may take access away is never shed, nor is the connection that it may arrive on.
 //! **Invariant:** a request is shed before it has any effect. The requests that it makes in turn are not shed, so that no
@@ -6,31 +6,25 @@
 
 mod classify;
 mod scans;
-mod summary;
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use axum::http::HeaderMap;
-use selvedge_broker_core::overload::{self, Overload, Work};
+use selvedge_broker_context::Problem;
+use selvedge_broker_context::auth::Caller;
+use selvedge_broker_context::limit::{Who, admit};
+use selvedge_broker_core::overload::{Overload, Work};
+use selvedge_broker_identity::login::console_cookie::COOKIE;
+use selvedge_broker_identity::login::cookie;
 use selvedge_domain::Credential;
 
-use crate::auth::Caller;
-use crate::limit::Who;
-use crate::login::console_cookie::COOKIE;
-use crate::login::cookie;
-use crate::metrics::REQUESTS_REFUSED_TOTAL;
-use crate::{Context, Problem, REQUESTS_MAX};
-
+use crate::Context;
 pub(crate) use classify::classify;
 pub(crate) use scans::EXPORTS_MAX;
-pub(crate) use summary::Summary;
-pub use summary::record_overload;
 
 /// How long a shed handshake waits. It slows down callers who reconnect in a loop, and a revocation can afford it.
 const HANDSHAKE_DELAY: Duration = Duration::from_millis(200);
-/// Concurrent requests that sheddable ones leave free.
-const REQUESTS_RESERVED: usize = REQUESTS_MAX / 8;
 
 /// Delays a handshake instead of refusing it: only the request can show whether it is a revocation.
 pub(crate) async fn pace_handshake(overload: &Overload, source: IpAddr) {
@@ -53,17 +47,10 @@ pub(crate) fn admit_request(
     };
     match credential {
         // An administrator has to find a device or session before revoking it.
-        Some(id) if work == Work::Api && context.limiter.take(Who::Interactive(id), Instant::now()).is_ok() => Ok(()),
+        Some(id) if work == Work::Api && context.limits.rates.take(Who::Interactive(id), Instant::now()).is_ok() => {
+            Ok(())
+        }
         Some(id) => admit(context, work, id),
         None => admit(context, work, source.to_canonical()),
     }
-}
-
-/// Admits or sheds one caller's work.
-pub(crate) fn admit(context: &Context, work: Work, caller: impl Into<overload::Caller>) -> Result<(), Problem> {
-    if context.requests.available_permits() < REQUESTS_RESERVED {
-        ::metrics::counter!(REQUESTS_REFUSED_TOTAL, "reason" => "busy").increment(1);
-        return Err(Problem::unavailable("busy", "too many concurrent requests"));
-    }
-    context.overload.admit(work, caller).map_err(|shed| Problem::overloaded(shed.retry_after))
 }

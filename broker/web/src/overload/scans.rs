@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use selvedge_api::audit::FoundList;
+use selvedge_broker_context::{ANSWER_TIMEOUT, Problem, REQUESTS_REFUSED_TOTAL};
 use selvedge_broker_core::overload::{Level, Work};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::ask::{ANSWER_TIMEOUT, Answers, Ask, Refused};
-use crate::metrics::REQUESTS_REFUSED_TOTAL;
-use crate::{Context, Problem};
+use crate::Context;
+use crate::ask::{Answers, Ask, Refused};
 
 /// Concurrent exports of users or audit records.
 pub(crate) const EXPORTS_MAX: usize = 4;
@@ -36,7 +36,7 @@ impl Context {
 
     /// Slows down a running export while new ones would be shed.
     pub async fn pace_export(&self) {
-        self.overload.pause_at(Level::Busy, EXPORT_PAUSE).await;
+        self.limits.overload.pause_at(Level::Busy, EXPORT_PAUSE).await;
     }
 }
 
@@ -45,7 +45,7 @@ impl Ask {
     ///
     /// **Errors** if this broker sheds scans, takes too long or refuses.
     pub async fn search(&self, path: &(dyn Fn(&str) -> String + Sync)) -> Result<Answers<FoundList>, Refused> {
-        super::admit(&self.context, Work::Scan, self.source.ip().to_canonical())?;
+        selvedge_broker_context::limit::admit(&self.context, Work::Scan, self.source.ip().to_canonical())?;
         // Longer than other brokers may take, so that a dead one does not fail the search.
         let found = tokio::time::timeout(ANSWER_TIMEOUT * 2, self.all_by_name(path)).await;
         found.map_err(|_| Refused { status: StatusCode::GATEWAY_TIMEOUT, why: "the search timed out".to_owned() })?

@@ -11,7 +11,10 @@ use axum::response::IntoResponse as _;
 use hyper::server::conn::{http1, http2};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use ipnet::IpNet;
+use selvedge_broker_context::Problem;
+use selvedge_broker_context::route::Source;
 use selvedge_broker_core::overload::Overload;
+use selvedge_broker_jobs::certificate::{CHECK_INTERVAL, Certificates, acme};
 use selvedge_proto::forwarded;
 use selvedge_proto::incoming::Incoming;
 use selvedge_proto::places::{Places, prefix};
@@ -23,14 +26,13 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::ServiceExt as _;
 
-use super::acme;
-use super::certificate::{CHECK_INTERVAL, Certificates};
 use super::drain::Lent;
 use super::eviction::{Connection, Connections, FINISHING_MAX, PROXIES};
 use super::metrics::{CONNECTIONS, CONNECTIONS_REFUSED_TOTAL};
+use super::router;
 use super::tunnel::Tunnels;
+use crate::Context;
 use crate::overload::pace_handshake;
-use crate::{Context, Problem, router};
 
 /// Concurrent connections; each further one evicts another.
 pub const CONNECTIONS_MAX: usize = 2_048;
@@ -53,10 +55,6 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Address that a request came from.
-#[derive(Clone, Copy, Debug)]
-pub struct Source(pub SocketAddr);
-
 /// A running web listener.
 pub struct Web {
     address: SocketAddr,
@@ -74,16 +72,19 @@ impl Web {
     ) -> Self {
         let address = listener.address();
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
-        let _ = context.certificates.set(certificates.clone());
-        tasks.spawn(stop.clone().run_until_cancelled_owned(acme::keep(context.clone())));
-        tasks.spawn(stop.clone().run_until_cancelled_owned(super::front::probe(context.clone())));
+        let _ = context.jobs.certificates.set(certificates.clone());
+        tasks.spawn(stop.clone().run_until_cancelled_owned(acme::keep(context.jobs.clone())));
+        tasks.spawn(
+            stop.clone()
+                .run_until_cancelled_owned(selvedge_broker_jobs::certificate::front::probe(context.jobs.clone())),
+        );
         let server = Server {
-            reached: context.site.reached.clone(),
-            public: context.public.clone(),
+            reached: context.jobs.site.reached.clone(),
+            public: context.jobs.public.clone(),
             port: address.port(),
-            proxies: context.site.forwarded_for_from.as_slice().into(),
-            overload: context.overload.clone(),
-            tunnels: context.site.websocket.then(|| Tunnels::new(context.edge.clone(), listener.handover())),
+            proxies: context.jobs.site.forwarded_for_from.as_slice().into(),
+            overload: context.limits.overload.clone(),
+            tunnels: context.jobs.site.websocket.then(|| Tunnels::new(context.edge.clone(), listener.handover())),
             router: router::router(context, console),
             certificates,
             connections: Arc::new(Semaphore::new(CONNECTIONS_MAX + EVICTED_MAX)),

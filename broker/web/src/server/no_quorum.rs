@@ -11,13 +11,15 @@ use axum::body::{Body, to_bytes};
 use axum::extract::Request;
 use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
+use selvedge_broker_context::Problem;
+use selvedge_broker_context::route::Source;
+use selvedge_broker_identity::login::console_cookie::COOKIE;
+use selvedge_broker_identity::login::cookie;
+use selvedge_broker_identity::login::page::render;
 use selvedge_domain::rows::{Broker, BrokerRole};
 use selvedge_domain::{ActorKind, Credential};
 
-use crate::login::console_cookie::COOKIE;
-use crate::login::cookie;
-use crate::login::page::render;
-use crate::{Context, Problem, Source};
+use crate::Context;
 
 /// How long a majority may take to confirm that it is still there.
 const CONFIRM_WAIT: Duration = Duration::from_secs(2);
@@ -50,7 +52,7 @@ impl Viewer {
 
     /// Returns true if they are signed in as far as this broker knows, or in a network that `web.admin_from` names.
     fn is_known(&self, context: &Context) -> bool {
-        let is_inside = !context.login.admin_from.is_empty()
+        let is_inside = !context.admin_from.is_empty()
             && self.source.is_some_and(|source| context.admits_administrators_from(source.0.ip()));
         let actor = self.credential.as_ref().and_then(|it| it.actor(&context.cluster.state()));
         is_inside || actor.is_some_and(|actor| matches!(actor.kind, ActorKind::Login | ActorKind::Token))
@@ -112,7 +114,7 @@ impl Notice {
         let others: Vec<Broker> = state.rows::<Broker>().filter(|row| !row.removed && row.node != own.node).collect();
         let is_only_broker = others.is_empty();
         if !viewer.is_known(context) {
-            let url = &context.login.public_url;
+            let url = &context.public_url;
             let shared = (!is_only_broker).then(|| (url.clone(), format!("{url}{page}")));
             return Some(Self { broker: None, is_only_broker, others: Vec::from_iter(shared), is_whole_page });
         }

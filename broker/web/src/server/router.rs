@@ -7,19 +7,22 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use axum::routing::MethodRouter;
 use axum::{Extension, Router};
+use selvedge_broker_context::auth::{self, Need};
+use selvedge_broker_context::input::{BodyDigest, BodyLimit};
+use selvedge_broker_context::read::Reading;
+use selvedge_broker_context::route::{self, Source};
+use selvedge_broker_context::{Problem, REQUESTS_REFUSED_TOTAL, rejection};
 use selvedge_broker_core::overload::Work;
+use selvedge_broker_identity::login;
+use selvedge_broker_scim as scim;
 use selvedge_cluster::Mode;
 use tower::ServiceExt as _;
 
-use super::input::{BodyDigest, BodyLimit};
-use super::listener::Source;
-use super::metrics::{REQUEST_SECONDS, REQUESTS_REFUSED_TOTAL, REQUESTS_TOTAL};
-use super::{no_quorum, rejection};
-use crate::auth::{self, Need};
-use crate::read::Reading;
-use crate::{Context, Problem, api, ask, download, enrol, login, overload, renew, scim};
+use super::metrics::{REQUEST_SECONDS, REQUESTS_TOTAL};
+use super::no_quorum;
+use crate::enrol::{self, renew};
+use crate::{Context, Route, api, ask, download, overload};
 
 /// Largest enrolment request body, in bytes.
 pub const ENROL_BODY_BYTES_MAX: usize = 64 * 1024;
@@ -27,27 +30,11 @@ pub const ENROL_BODY_BYTES_MAX: usize = 64 * 1024;
 pub const SCIM_BODY_BYTES_MAX: usize = 4 << 20;
 /// Largest body of an administrator's request, in bytes.
 pub const ADMIN_BODY_BYTES_MAX: usize = 8 << 20;
-/// Time limit for receiving a request body.
-pub const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time limit for a whole request; longer than `Prefer: enforced` may wait.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(150);
-/// Concurrent requests.
-pub const REQUESTS_MAX: usize = 1_024;
 
 /// Converts a problem to the error format of an API surface.
 type Shape = fn(Problem) -> Response;
-
-/// A route and what it requires.
-pub struct Route {
-    /// Path, with `{name}` for variable parts.
-    pub path: String,
-    /// Credential that the route requires.
-    pub need: Need,
-    /// Default read mode; none if the route reads no replicated state.
-    pub read: Option<Mode>,
-    /// Handlers by method.
-    pub handlers: MethodRouter<Arc<Context>>,
-}
 
 /// The routes of the console, which is built on this crate.
 #[derive(Default)]
@@ -90,12 +77,12 @@ pub(crate) fn router(context: Arc<Context>, console: Console) -> Router {
     let pages = LivePages(serve(context.clone(), Origin::Refresh, live).layer(Extension(api.clone())));
     let surfaces = vec![
         api_surface(),
-        (scim::routes(), SCIM_BODY_BYTES_MAX, scim::problem),
+        (with_state(scim::routes(), &context.scim), SCIM_BODY_BYTES_MAX, scim::problem),
         (enrol::routes(), ENROL_BODY_BYTES_MAX, Problem::into_response),
         (renew::routes(), ENROL_BODY_BYTES_MAX, Problem::into_response),
-        (crate::join::routes(), crate::join::BODY_BYTES_MAX, Problem::into_response),
-        (login::routes(), ENROL_BODY_BYTES_MAX, Problem::into_response),
-        (login::pages(), ENROL_BODY_BYTES_MAX, Problem::into_response),
+        (crate::enrol::join::routes(), crate::enrol::join::BODY_BYTES_MAX, Problem::into_response),
+        (with_state(login::routes(), &context.identity), ENROL_BODY_BYTES_MAX, Problem::into_response),
+        (with_state(login::pages(), &context.identity), ENROL_BODY_BYTES_MAX, Problem::into_response),
         (download::routes(), ENROL_BODY_BYTES_MAX, Problem::into_response),
         (console.routes, ENROL_BODY_BYTES_MAX, Problem::into_response),
     ];
@@ -109,6 +96,10 @@ pub fn admin_api(context: Arc<Context>) -> Router {
 
 /// Routes with the size limit of their bodies, and the format of their errors.
 type Surface = (Vec<Route>, usize, Shape);
+
+fn with_state<S: Send + Sync + 'static>(routes: Vec<route::Route<S>>, state: &Arc<S>) -> Vec<Route> {
+    routes.into_iter().map(|route| route.with_state(state.clone())).collect()
+}
 
 fn api_surface() -> Surface {
     (api::routes().into_iter().map(|route| route.route).collect(), ADMIN_BODY_BYTES_MAX, Problem::into_response)
@@ -226,7 +217,7 @@ async fn every_request(State(context): State<Arc<Context>>, request: Request, ne
             "not_initialised",
             "this broker has not joined a cluster yet or is still catching up",
         ))
-    } else if let Ok(_place) = context.requests.clone().try_acquire_owned() {
+    } else if let Ok(_place) = context.limits.requests.clone().try_acquire_owned() {
         match tokio::time::timeout(REQUEST_TIMEOUT, next.run(request)).await {
             Ok(response) => response,
             Err(_) => {
@@ -244,10 +235,10 @@ async fn every_request(State(context): State<Arc<Context>>, request: Request, ne
     if accepts_pages && !is_for_programs {
         response = login::as_page(response, surface == "console").await;
     }
-    response = login::page::branded(&context, response);
+    response = login::page::branded(&context.identity, response);
     response = no_quorum::explain(&context, &viewer, &method, &uri, response).await;
     // That may have replaced the page.
-    response = login::page::branded(&context, response);
+    response = login::page::branded(&context.identity, response);
     let headers = response.headers_mut();
     headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));

@@ -12,7 +12,7 @@ const RETRIES_MAX: usize = 100;
 const RETRY_DELAY_MINUTES_MAX: u64 = 60;
 const REASON_CHARS_MAX: usize = 600;
 
-pub(in crate::decide) fn advance(draft: &mut Draft, command: &AdvanceUpdate) -> Result<(), Rejected> {
+pub(crate) fn advance(draft: &mut Draft, command: &AdvanceUpdate) -> Result<(), Rejected> {
     draft.need_broker()?;
     let step = command.step.as_ref().ok_or_else(|| invalid("the step is missing"))?;
     let ends_backup = matches!(step, UpdateStep::BackedUp(()) | UpdateStep::Fail(FailUpdate { machine: None, .. }));

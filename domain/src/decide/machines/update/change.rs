@@ -14,7 +14,7 @@ const LISTED_MAX: usize = 100;
 const SOAK_DAYS_MAX: u64 = 30;
 const SOURCE_BYTES_MAX: usize = 1_024;
 
-pub(in crate::decide) fn change(draft: &mut Draft, command: &ChangeUpdates) -> Result<(), Rejected> {
+pub(crate) fn change(draft: &mut Draft, command: &ChangeUpdates) -> Result<(), Rejected> {
     draft.need(Permission::Manage)?;
     let change = command.change.as_ref().ok_or_else(|| invalid("the change is missing"))?;
     let mut groups = UpdateGroup::all(draft.state);

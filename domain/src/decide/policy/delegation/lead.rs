@@ -17,7 +17,7 @@ use crate::state::{IndexKey, Shared, Table};
 use crate::{Id, Permission, Rejected, RejectedCode, State};
 
 /// A lead's transaction that has begun.
-pub(in crate::decide) struct Transaction {
+pub(crate) struct Transaction {
     scope: Scope,
     before: State,
 }
@@ -107,7 +107,7 @@ impl Transaction {
 }
 
 /// The segment group to which a policy is limited, if a lead writes it or had written it before a rollback.
-pub(in crate::decide) fn policy_scope(
+pub(crate) fn policy_scope(
     draft: &Draft,
     policy: &spec::Policy,
     compiled: Option<&CompiledPolicy>,

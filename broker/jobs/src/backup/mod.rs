@@ -1,0 +1,386 @@
+//! Backups: one signed file, encrypted to the recovery key, from which an empty server can restore the cluster.
+//!
+//! Each broker that is an issuer and serves `web` writes its own. The public key is a file, not a row of the state, so
+//! that a cluster can be backed up at any cluster version.
+//!
+//! **Invariant:** a broker cannot read its backups.
+//! **Invariant:** the CA keys of an emergency rotation are never encrypted to an earlier recovery key.
+//! **Invariant:** a backup is deleted only by the node that wrote it, after it has stored a newer one.
+
+mod archive;
+mod contents;
+mod key;
+mod report;
+mod retention;
+mod storage;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use jiff::Timestamp;
+use parking_lot::Mutex;
+use selvedge_api::backups::BackupFile;
+use selvedge_broker_audit::{AdminChange, clipped};
+use selvedge_broker_core::background;
+use selvedge_broker_core::issuer::Seal;
+use selvedge_domain::{State, rolled_back};
+use selvedge_storage::room::Usage;
+use tokio::fs;
+use tokio_util::sync::CancellationToken;
+
+pub use contents::{CONFIG, Manifest, SNAPSHOT, TOTALS, Unpacked};
+pub use key::{PublicKey, RecoveryKey};
+pub use storage::{Bucket, Storage};
+
+use crate::JobsContext;
+use report::{Known, Report};
+
+/// The action in the audit record of a backup.
+pub const CREATE_ACTION: &str = "backup.create";
+const LEASE_POLL: Duration = Duration::from_secs(5);
+/// How often a broker checks whether a backup is due, and retries one that failed.
+const CHECK_INTERVAL: Duration = Duration::from_secs(600);
+/// The snapshot, the encrypted file and its stored copy can be on one disk.
+const COPIES_MAX: u64 = 3;
+const EXTENSION: &str = ".backup";
+
+/// Why a backup cannot be written or read.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The broker has nothing to encrypt to.
+    #[error("this broker has no recovery key: run `selvedge backup init`")]
+    NoKey,
+    /// Earlier backups may have revocations that the state has lost.
+    #[error("{}: {}", rolled_back::CAUSE, rolled_back::CURE)]
+    RolledBack,
+    /// The state and the CA's keys might not match.
+    #[error("the certificate authority (CA) changed during the backup: try again")]
+    CaChanged,
+    /// A backup could fill the disk that the broker needs.
+    #[error("the disk of `{}` is too full for a backup", .0.display())]
+    NoRoom(PathBuf),
+    /// A file or the storage failed.
+    #[error("cannot {action} `{place}`: {cause}")]
+    Access {
+        /// What was attempted.
+        action: &'static str,
+        /// A path or URL.
+        place: String,
+        /// The error and its causes.
+        cause: String,
+    },
+    /// The backup cannot be read.
+    #[error(transparent)]
+    Read(io::Error),
+    /// The key's file has other contents.
+    #[error("`{}` is not a recovery key: use the file that `selvedge setup` or `selvedge backup init` wrote", .0.display())]
+    NotAKey(PathBuf),
+    /// The format is unknown.
+    #[error("the file is not a backup, or a newer version of Selvedge wrote it")]
+    NotABackup,
+    /// The backup names another public key.
+    #[error("it is encrypted to another recovery key")]
+    WrongKey,
+    /// The file ends before its signature.
+    #[error("the file is truncated: copy it again, or use an earlier backup")]
+    Truncated,
+    /// Decryption failed.
+    #[error("the file is damaged: copy it again, or use an earlier backup")]
+    Damaged,
+    /// Somebody else encrypted it to the recovery key.
+    #[error("it is not signed by the cluster that the recovery key belongs to")]
+    Signature,
+}
+
+impl Error {
+    fn access(action: &'static str, place: String) -> impl FnOnce(io::Error) -> Self {
+        move |error| Self::Access { action, place, cause: selvedge_proto::cause::describe(&error) }
+    }
+
+    fn file(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self + use<> {
+        Self::access(action, path.display().to_string())
+    }
+}
+
+/// The table `backup` of a broker's configuration.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// Whether this broker writes backups.
+    pub enabled: bool,
+    /// Where to store them, instead of `backups` in the data directory.
+    pub to: Option<Storage>,
+    /// Time between backups.
+    pub interval: Duration,
+    /// How many are kept, at least.
+    pub keep: u32,
+}
+
+/// The broker to back up.
+pub struct Source {
+    /// When and where.
+    pub settings: Settings,
+    /// Its name.
+    pub broker: String,
+    /// Its data directory.
+    pub data_dir: PathBuf,
+    /// The directory of its own keys.
+    pub node_dir: PathBuf,
+    /// The directory of the CA's keys.
+    pub issuer_dir: PathBuf,
+    /// How both are sealed.
+    pub seal: Seal,
+    /// Its configuration file.
+    pub config: PathBuf,
+    /// The settings from variables and flags, in TOML.
+    pub overrides: String,
+    /// The files that the configuration names.
+    pub files: Vec<PathBuf>,
+}
+
+impl Source {
+    fn storage(&self) -> Storage {
+        self.settings.to.clone().unwrap_or_else(|| Storage::Directory(self.data_dir.join("backups")))
+    }
+
+    fn staging_dir(&self) -> PathBuf {
+        self.data_dir.join("backup.tmp")
+    }
+}
+
+/// Enables backups if this broker is to write them, and returns the task that writes them when they are due.
+pub fn schedule(context: Arc<JobsContext>, source: Source, stop: CancellationToken) -> impl Future<Output = ()> {
+    if source.settings.enabled && context.issuer.is_some() {
+        context
+            .backups
+            .get_or_init(|| Arc::new(Backups::new(source, context.anchors.cluster_id(), context.cluster.node())));
+    }
+    async move {
+        if let Some(backups) = context.backups.get().cloned() {
+            stop.run_until_cancelled(backups.run(context)).await;
+        }
+    }
+}
+
+/// One broker's backups.
+pub struct Backups {
+    source: Source,
+    /// Begins each file's name, so that brokers and clusters can share the storage.
+    prefix: String,
+    /// Ends each name with the node ID. A restore changes it, so a rehearsal never deletes the original's backups.
+    suffix: String,
+    started: Instant,
+    known: Mutex<Known>,
+    writing: tokio::sync::Mutex<()>,
+}
+
+impl Backups {
+    fn new(source: Source, cluster_id: [u8; 16], node: u64) -> Self {
+        let broker = source.broker.replace(|c: char| !c.is_ascii_alphanumeric() && !"-.".contains(c), "_");
+        let prefix = format!("selvedge-{}-{broker}-", hex::encode(&cluster_id[..4]));
+        let suffix = format!("-{node}{EXTENSION}");
+        Self {
+            source,
+            prefix,
+            suffix,
+            started: Instant::now(),
+            known: Mutex::default(),
+            writing: tokio::sync::Mutex::new(()),
+        }
+    }
+
+    /// Ignores a key from before an emergency rotation: the thief may have copied or chosen it.
+    pub fn key(&self, state: &State) -> Option<PublicKey> {
+        PublicKey::load(&self.source.node_dir).filter(|key| key.emergency >= last_emergency(state))
+    }
+
+    /// Stores the key that later backups are encrypted to.
+    pub fn set_key(&self, key: &PublicKey, state: &State) -> Result<(), Error> {
+        let key = PublicKey { emergency: last_emergency(state), ..key.clone() };
+        key.store(&self.source.node_dir).map_err(Error::file("write to", &self.source.node_dir))
+    }
+
+    /// The directory or URL of the backups.
+    pub fn location(&self) -> String {
+        self.source.storage().to_string()
+    }
+
+    /// How the backups are doing.
+    pub fn report(&self, context: &JobsContext) -> Report {
+        let has_key = self.key(&context.cluster.state()).is_some();
+        if !has_key && PublicKey::load(&self.source.node_dir).is_some() {
+            return Report::of_withdrawn_key(&self.source.broker);
+        }
+        self.known.lock().report(&self.source, has_key, context.cluster.now_ms(), self.started.elapsed())
+    }
+
+    /// Asks the storage. Oldest first.
+    pub async fn list(&self) -> Result<Vec<BackupFile>, Error> {
+        let storage = self.source.storage();
+        if let (None, Storage::Directory(dir)) = (&self.source.settings.to, &storage) {
+            fs::create_dir_all(dir).await.map_err(Error::file("create", dir))?;
+        }
+        let mut files = Vec::new();
+        for (name, bytes) in storage.list(&self.prefix).await.map_err(Error::access("list", storage.to_string()))? {
+            files.extend(self.time_in(&name).map(|time_ms| self.file(time_ms, bytes)));
+        }
+        files.sort_by_key(|file| file.time_ms);
+        let is_on_own_disk = storage.shares_disk_with(&self.source.data_dir).await;
+        let mut known = self.known.lock();
+        known.files.clone_from(&files);
+        known.is_on_own_disk = is_on_own_disk;
+        Ok(files)
+    }
+
+    /// Writes a backup, then deletes expired ones. **Cancel safety**: the work goes on.
+    pub async fn create(self: Arc<Self>, context: Arc<JobsContext>) -> Result<BackupFile, Error> {
+        self.key(&context.cluster.state()).ok_or(Error::NoKey)?;
+        if context.cluster.state().rolled_back_ms().is_some() {
+            return Err(Error::RolledBack);
+        }
+        let interrupted = Error::file("back up", &self.source.data_dir);
+        let work = background::handle().spawn(async move {
+            let _only_writer = self.writing.lock().await;
+            let mut written = self.write(&context).await;
+            if matches!(written, Err(Error::CaChanged)) {
+                written = self.write(&context).await;
+            }
+            // The next attempt removes what stays.
+            let _ = fs::remove_dir_all(self.source.staging_dir()).await;
+            match &written {
+                Ok(file) => tracing::info!(location = %file.location, bytes = file.bytes, "wrote a backup"),
+                Err(error) => tracing::warn!(code = "SE0140", %error, "cannot write a backup"),
+            }
+            self.known.lock().failure = written.as_ref().err().map(ToString::to_string);
+            written
+        });
+        work.await.map_err(io::Error::other).map_err(interrupted)?
+    }
+
+    async fn run(self: Arc<Self>, context: Arc<JobsContext>) {
+        let mut was_failing = false;
+        let mut last_check: Option<(Instant, u64)> = None;
+        loop {
+            tokio::time::sleep(LEASE_POLL).await;
+            // Backups of a stale state would displace better ones.
+            if !context.cluster.lease().open() {
+                continue;
+            }
+            let revision = context.cluster.state().ca_revision();
+            if last_check.is_some_and(|(at, checked)| checked == revision && at.elapsed() < CHECK_INTERVAL) {
+                continue;
+            }
+            let has_key = self.key(&context.cluster.state()).is_some();
+            let is_due = has_key && self.is_due(&context).await;
+            // The cause is logged, and reported by `health`.
+            let is_failing = is_due && self.clone().create(context.clone()).await.is_err();
+            if is_failing && !was_failing {
+                self.audit(&context, &self.location(), "failed").await;
+            }
+            was_failing = is_failing;
+            last_check = Some((Instant::now(), revision));
+        }
+    }
+
+    async fn is_due(&self, context: &JobsContext) -> bool {
+        let _no_writer = self.writing.lock().await;
+        let Ok(files) = self.list().await else { return true };
+        let has_failed = self.known.lock().failure.is_some();
+        let now_ms = context.cluster.now_ms();
+        // Machines refuse a restored CA that they have dropped. The first revision only publishes the existing one.
+        let changed = context.cluster.state().ca().filter(|ca| ca.revision > 1 && ca.changed_ms <= now_ms);
+        let lacks_ca =
+            changed.is_some_and(|ca| !files.iter().any(|file| (ca.changed_ms..=now_ms).contains(&file.time_ms)));
+        has_failed || lacks_ca || retention::is_due(&times_of(&files), now_ms, self.interval_ms())
+    }
+
+    /// Records a backup that the broker started by itself.
+    pub async fn audit(&self, context: &JobsContext, location: &str, outcome: &str) {
+        let record = AdminChange {
+            actor: format!("broker/{}", context.cluster.node()),
+            actor_name: self.source.broker.clone(),
+            action: CREATE_ACTION.to_owned(),
+            target: clipped(location),
+            outcome: outcome.to_owned(),
+            ..AdminChange::default()
+        };
+        context.audit.note_change(record).await;
+    }
+
+    async fn write(self: &Arc<Self>, context: &Arc<JobsContext>) -> Result<BackupFile, Error> {
+        let earlier = self.list().await?;
+        let staging = self.source.staging_dir();
+        // Usually it does not exist.
+        let _ = fs::remove_dir_all(&staging).await;
+        let needed_bytes = earlier.last().map_or(0, |file| file.bytes.saturating_mul(COPIES_MAX));
+        let lacks_room = Usage::of(&self.source.data_dir).is_ok_and(|disk| disk.usable_bytes() < needed_bytes);
+        if lacks_room || context.cluster.status().no_room {
+            return Err(Error::NoRoom(self.source.data_dir.clone()));
+        }
+        let time_ms = context.cluster.now_ms();
+        let revision = context.cluster.state().ca_revision();
+        let key = self.key(&context.cluster.state()).ok_or(Error::NoKey)?;
+        save_state(context, &staging).await.map_err(Error::file("save the state in", &staging))?;
+        let this = self.clone();
+        let shared = context.clone();
+        let packed = tokio::task::spawn_blocking(move || contents::pack(&shared, &this, &key, time_ms)).await;
+        let packed = packed.unwrap_or_else(|error| Err(io::Error::other(error)));
+        let path = packed.map_err(Error::file("prepare a backup in", &staging))?;
+        if context.cluster.state().ca_revision() != revision {
+            return Err(Error::CaChanged);
+        }
+
+        let storage = self.source.storage();
+        let partial = format!("{}new{}.partial", self.prefix, self.suffix);
+        let stored = storage.put(&path, &self.name(time_ms), &partial).await;
+        let file = self.file(time_ms, stored.map_err(Error::access("write to", storage.to_string()))?);
+        self.known.lock().files.push(file.clone());
+        let times_ms = times_of(&earlier);
+        for old_ms in retention::expired(&times_ms, time_ms, self.interval_ms(), self.source.settings.keep) {
+            if let Err(error) = storage.delete(&self.name(*old_ms)).await {
+                tracing::warn!(%error, "cannot delete an expired backup");
+                break;
+            }
+        }
+        Ok(file)
+    }
+
+    fn interval_ms(&self) -> u64 {
+        self.source.settings.interval.as_secs().saturating_mul(1_000)
+    }
+
+    fn file(&self, time_ms: u64, bytes: u64) -> BackupFile {
+        let location = format!("{}/{}", self.source.storage(), self.name(time_ms));
+        BackupFile { broker: self.source.broker.clone(), location, time_ms, bytes }
+    }
+
+    /// Without colons, which `scp` and Windows shares take for something else.
+    fn name(&self, time_ms: u64) -> String {
+        let time = Timestamp::from_millisecond(time_ms as i64).unwrap_or(Timestamp::MAX);
+        format!("{}{time:.3}{}", self.prefix, self.suffix).replace(':', "_")
+    }
+
+    fn time_in(&self, name: &str) -> Option<u64> {
+        let text = name.strip_prefix(self.prefix.as_str())?.strip_suffix(self.suffix.as_str())?;
+        let time: Timestamp = text.replace('_', ":").parse().ok()?;
+        u64::try_from(time.as_millisecond()).ok().filter(|time_ms| self.name(*time_ms) == name)
+    }
+}
+
+fn last_emergency(state: &State) -> u64 {
+    state.ca().map_or(0, |ca| ca.compromised_below)
+}
+
+fn times_of(files: &[BackupFile]) -> Vec<u64> {
+    files.iter().map(|file| file.time_ms).collect()
+}
+
+/// Saves a snapshot with every change that has been acknowledged so far.
+async fn save_state(context: &JobsContext, dir: &Path) -> io::Result<()> {
+    context.newest().await.map_err(|problem| io::Error::other(problem.detail.to_string()))?;
+    fs::create_dir(dir).await?;
+    context.cluster.save_snapshot(dir.join(SNAPSHOT)).await.map(drop).map_err(io::Error::other)
+}

@@ -1,0 +1,75 @@
+//! What `health` and the console say about a broker's backups.
+
+use std::time::Duration;
+
+use selvedge_api::backups::BackupFile;
+use selvedge_api::health::Finding;
+use selvedge_domain::words::duration;
+
+use super::Source;
+
+/// Until a broker has run this long, a step that remains to be set up is a note, not a finding. Shorter than a
+/// working day, because some servers are switched off every night.
+const SETUP_GRACE: Duration = Duration::from_secs(4 * 3_600);
+const MINUTE_MS: u64 = 60_000;
+
+/// What a broker knows about its backups without asking the storage.
+#[derive(Clone, Default)]
+pub(super) struct Known {
+    pub files: Vec<BackupFile>,
+    pub is_on_own_disk: bool,
+    /// Why the last attempt failed.
+    pub failure: Option<String>,
+}
+
+pub struct Report {
+    pub summary: String,
+    pub finding: Option<Finding>,
+}
+
+impl Report {
+    pub(super) fn of_withdrawn_key(broker: &str) -> Self {
+        let message =
+            format!("broker `{broker}` writes no backups, because its recovery key predates an emergency rotation");
+        let next = "run `selvedge backup init --rotate`";
+        Self {
+            summary: format!("{message}: {next}"),
+            finding: Some(Finding::new("backup_no_key", broker, message, next)),
+        }
+    }
+}
+
+impl Known {
+    pub(super) fn report(&self, source: &Source, has_key: bool, now_ms: u64, uptime: Duration) -> Report {
+        let broker = source.broker.as_str();
+        let problem = |kind: &'static str, message: String, next: &str, is_finding: bool| Report {
+            summary: format!("{message}: {next}"),
+            finding: is_finding.then(|| Finding::new(kind, broker, message, next)),
+        };
+        let is_settled = uptime >= SETUP_GRACE;
+        if !has_key {
+            let message = format!("broker `{broker}` writes no backups, because it has no recovery key");
+            return problem("backup_no_key", message, "run `selvedge backup init`", is_settled);
+        }
+        let age_ms = self.files.iter().filter_map(|file| now_ms.checked_sub(file.time_ms)).min();
+        let last = match age_ms {
+            None => format!("broker `{broker}` has no known backup"),
+            Some(0..MINUTE_MS) => format!("the last backup of broker `{broker}` is less than a minute old"),
+            Some(ms) => format!("the last backup of broker `{broker}` is {} old", duration(ms)),
+        };
+        if let Some(failure) = &self.failure {
+            let next = "correct the cause (runbook SE0140), then run `selvedge backup create`";
+            return problem("backup_failing", format!("{last}, and the latest attempt failed ({failure})"), next, true);
+        }
+        if age_ms.map_or(uptime, Duration::from_millis) > source.settings.interval.saturating_mul(2) {
+            return problem("backup_overdue", last, "run `selvedge backup create`", true);
+        }
+        if self.is_on_own_disk {
+            let next = "set `backup.to` in its configuration to S3 or a directory on another machine";
+            // An operator who chose the directory may be copying it elsewhere.
+            let is_finding = is_settled && source.settings.to.is_none();
+            return problem("backup_local", format!("{last}, and backups never leave its disk"), next, is_finding);
+        }
+        Report { summary: format!("{last} ({})", source.storage()), finding: None }
+    }
+}

@@ -1,0 +1,190 @@
+//! Health findings about access: denies that do not hold, credentials of people who have left, and whom newer rules
+//! would deny.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use selvedge_api::health::Finding;
+use selvedge_broker_context::names::some_of;
+use selvedge_broker_identity::login::CHECK_INTERVAL;
+use selvedge_cluster::Status;
+use selvedge_domain::policy::{self, CAUTIOUS_SINCE, GapKind, Principal};
+use selvedge_domain::rows::{Account, Agent, Connector, Directory, Group, Login, MailStatus, Maker, Site};
+use selvedge_domain::state::Table;
+use selvedge_domain::{Id, State};
+use selvedge_proto::feature::{DIALLED_ADDRESS, RULES_IN_PARTS};
+
+use crate::JobsContext;
+
+/// Checks of a login that its provider may miss before that needs attention.
+const MISSED_CHECKS_MAX: u64 = 4;
+
+pub(crate) fn findings(context: &JobsContext, state: &State, status: &Status) -> Vec<Finding> {
+    let indexes = context.decider.indexes(state);
+    let gap = |gap: policy::Gap| {
+        let kind = match gap.kind {
+            GapKind::Hidden => "deny_hidden",
+            GapKind::Address => "deny_passed_by_address",
+            GapKind::Egress => "deny_passed_by_egress",
+        };
+        Finding::new(kind, gap.policy, gap.message, gap.advice)
+    };
+    let mut findings: Vec<Finding> =
+        policy::gaps(state, &indexes.segments, &indexes.policies).into_iter().map(gap).collect();
+    findings.extend(machines(context, state, &policy::denies_of_networks(state, &indexes.policies)));
+    findings.extend(leavers(state, status.now_ms));
+    findings.extend(twins(state));
+    findings.extend(super::delegation::findings(state));
+    findings.extend(unsent_invitations(state, status.now_ms));
+    if indexes.policies.has_tests() {
+        findings.extend(failing_tests(state, status.now_ms));
+    }
+    findings.extend(unconfirmed(state, status.now_ms));
+    let supported = status.members.iter().map(|member| member.version).min().flatten();
+    if supported > Some(state.version()) {
+        findings.extend(ended_by_raising(context, state));
+    }
+    findings
+}
+
+/// Agents and connectors that cannot enforce what policies say. `denies` are the policies that deny networks.
+fn machines(context: &JobsContext, state: &State, denies: &[String]) -> Vec<Finding> {
+    let (is_cautious, mut findings) = (state.version() >= CAUTIOUS_SINCE, Vec::new());
+    for (id, machine) in context.edge.iter().flat_map(|edge| edge.machines()) {
+        let has = |feature: &str| machine.features.iter().any(|own| own == feature);
+        if let Some(Agent { name, site, .. }) = state.by_id(id).filter(|_| machine.rules_too_large) {
+            let site = state.by_id::<Site>(site).map(|site| site.name).unwrap_or_default();
+            let effect = if is_cautious {
+                "is missing some allow rules"
+            } else {
+                "keeps its previous rules; from cluster version 3, it drops some allow rules instead"
+            };
+            let message = format!("the rules of site `{site}` are too large for agent `{name}`, which {effect}");
+            let next = if has(RULES_IN_PARTS) {
+                "split the site into smaller sites"
+            } else {
+                "upgrade the agent, or split the site into smaller sites"
+            };
+            findings.push(Finding::new("agent_rules_too_large", name, message, next));
+        }
+        if let Some(Connector { name, .. }) = state.by_id(id).filter(|_| !denies.is_empty() && !has(DIALLED_ADDRESS)) {
+            let when = if is_cautious { "" } else { "from cluster version 3, " };
+            let message = format!(
+                "connector `{name}` does not report resolved addresses, so {when}deny rules for networks apply to all \
+                 its host names: {}",
+                some_of(denies, "policies")
+            );
+            findings.push(Finding::new("connector_too_old", name, message, "upgrade the connector"));
+        }
+    }
+    findings
+}
+
+/// Administrators who have left, and whose automation still works.
+fn leavers(state: &State, now_ms: u64) -> Vec<Finding> {
+    let mut counts: BTreeMap<Id, (String, usize)> = BTreeMap::new();
+    for credential in state.credentials_of_departed(now_ms) {
+        // Their own codes and invitations are void, but not those of their tokens.
+        let is_void = |departed: &Maker| credential.user.is_some() && credential.maker.as_ref() == Some(departed);
+        if let Some(maker) = state.departed_maker(credential.kind, credential.maker.clone()).filter(|it| !is_void(it)) {
+            counts.entry(maker.id).or_insert((maker.name, 0)).1 += 1;
+        }
+    }
+    let finding = |(id, (name, count)): (Id, (String, usize))| {
+        let message = format!(
+            "`{name}` was offboarded or lost their role, but credentials that they created still work ({count})"
+        );
+        let next = format!(
+            "see them with `selvedge key list --made-by {id}`, then run `key revoke` or `key adopt` with the same option"
+        );
+        Finding::new("leaver_made_credentials", name, message, next)
+    };
+    counts.into_iter().map(finding).collect()
+}
+
+/// Groups that were created here, and have the name of another group.
+fn twins(state: &State) -> Vec<Finding> {
+    let places = state.local_directory().map(|local| local.id()).into_iter().chain([Id::default()]);
+    let own = places.flat_map(|place| state.rows_of::<Group>(place, 0));
+    let names: BTreeSet<String> = own.map(|group| group.display_name.to_lowercase()).collect();
+    let finding = |name: String| {
+        let ids = Some(state.all_named(Table::Group, &name)).filter(|ids| ids.len() > 1)?;
+        let groups: Vec<String> = ids.into_iter().filter_map(|id| Some(state.unique_name(&state.by_id(id)?))).collect();
+        let policies = if state.has_version_4() { "an allow rule" } else { "an allow or deny rule" };
+        let message = format!(
+            "the groups {} have the same name, and {policies} with that name matches only one of them",
+            some_of(&groups, "groups")
+        );
+        let next = "add all members to one group (in the directory, if it manages the group), then delete the other \
+             with `selvedge group delete NAME`";
+        Some(Finding::new("groups_with_same_name", name, message, next))
+    };
+    names.into_iter().filter_map(finding).collect()
+}
+
+/// Tests that expect a denial and fail, for instance since a user has joined a group.
+fn failing_tests(state: &State, now_ms: u64) -> Vec<Finding> {
+    let failures = policy::check_denials(state, state, now_ms).unmet.into_iter();
+    let next = "find the allow rule with `selvedge explain`, then change the policies or the test";
+    failures
+        .map(|failure| Finding::new("policy_test_fails", failure.policy.clone(), failure.to_string(), next))
+        .collect()
+}
+
+/// Directories whose providers have not confirmed logins for a while.
+fn unconfirmed(state: &State, now_ms: u64) -> Vec<Finding> {
+    let before_ms = now_ms.saturating_sub(MISSED_CHECKS_MAX * CHECK_INTERVAL.as_millis() as u64);
+    let mut late: BTreeMap<Id, Vec<u64>> = BTreeMap::new();
+    for login in state.rows::<Login>().filter(|login| (1..before_ms).contains(&login.checked_ms)) {
+        if let Some(directory) = state.user_in(&login).and_then(|user| user.directory) {
+            late.entry(directory).or_default().push(login.checked_ms);
+        }
+    }
+    let finding = |(directory, times): (Id, Vec<u64>)| {
+        let name = state.by_id::<Directory>(directory)?.name;
+        let message = format!(
+            "cannot revalidate sign-ins with the identity provider of `{name}` ({}), so users who are blocked there \
+             stay signed in",
+            times.len()
+        );
+        let next = format!("run `selvedge directory test {name}`, and read the brokers' logs");
+        Some(Finding::new("logins_unconfirmed", name, message, next).since(times.into_iter().min()))
+    };
+    late.into_iter().filter_map(finding).collect()
+}
+
+/// Open sessions of this broker that the newest rules deny.
+fn ended_by_raising(context: &JobsContext, state: &State) -> Option<Finding> {
+    let ended = context.edge.as_ref()?.would_end(&state.under_newest_rules());
+    let name =
+        |principal: &str| selvedge_broker_context::names::name_of(state, principal.parse::<Principal>().ok()?.id());
+    let ended: BTreeSet<String> = ended
+        .into_iter()
+        .map(|it| format!("{} to {}:{}", name(&it.principal).unwrap_or(it.principal), it.host, it.port))
+        .collect();
+    let broker = state.broker(context.cluster.node()).filter(|_| !ended.is_empty())?.name;
+    let message = format!(
+        "finalising the upgrade would terminate sessions on broker `{broker}`: {}",
+        some_of(&Vec::from_iter(ended), "kinds of session")
+    );
+    Some(Finding::new(
+        "raise_ends_sessions",
+        broker,
+        message,
+        "see why with `selvedge policy simulate --raise-version`, and change the policies first",
+    ))
+}
+
+/// How long an invitation may wait for the mail server before that is a finding.
+pub const UNSENT_MS_MAX: u64 = 15 * 60_000;
+
+/// Reports valid invitations whose mail is overdue. It reads only the state, so it also covers a broker that is gone.
+pub fn unsent_invitations(state: &State, now_ms: u64) -> Option<Finding> {
+    let invitations = state.rows::<Account>().filter_map(|account| account.invitation);
+    let count = invitations
+        .filter(|it| it.mail() == MailStatus::Unsent && now_ms.abs_diff(it.queued_ms) > UNSENT_MS_MAX)
+        .filter(|it| state.invited(&it.secret_sha256, now_ms).is_ok())
+        .count();
+    let message = format!("invitations have not been mailed ({count}): they are delayed, or were lost in a restart");
+    let next = "unless `selvedge channel list` shows waiting mail, run `selvedge user resend --unsent`";
+    (count > 0).then(|| Finding::new("invitations_unsent", "invitations", message, next))
+}

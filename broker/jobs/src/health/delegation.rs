@@ -1,0 +1,178 @@
+//! Reports team leads who were deleted or whose invitation no longer works, and denies that a lead may evade.
+
+use selvedge_api::health::Finding;
+use selvedge_domain::State;
+use selvedge_domain::policy::{is_there, name_now};
+use selvedge_domain::rows::{Account, Delegation, Policy, PortRange, Reference, Segment, User};
+use selvedge_domain::spec::Object;
+use selvedge_domain::state::{IndexKey, Table};
+
+/// Most applications that one warning names.
+const ALIASES_NAMED_MAX: usize = 10;
+
+pub(crate) fn findings(state: &State) -> Vec<Finding> {
+    let finding = |row: Delegation| {
+        let lead = row.leads.iter().find(|lead| !is_there(state, lead))?;
+        Some(Finding::new("lead_deleted", row.name.clone(), deleted(state, &row, lead), cure(&row)))
+    };
+    state.rows::<Delegation>().filter_map(finding).collect()
+}
+
+/// Warnings for a transaction that has written `objects`.
+pub fn warnings(before: &State, after: &State, objects: &[&Object]) -> Vec<String> {
+    let mut warnings = possible_aliases(before, after, objects);
+    for row in after.rows::<Delegation>() {
+        let is_written = objects.iter().any(|object| matches!(object, Object::Delegation(it) if it.name == row.name));
+        let gone = row.leads.iter().filter(|lead| !is_there(after, lead) && (is_written || is_there(before, lead)));
+        warnings.extend(gone.map(|lead| format!("{}: {}", deleted(before, &row, lead), cure(&row))));
+    }
+    let may_appoint = objects.iter().any(|object| matches!(object, Object::Delegation(_) | Object::Group(_)));
+    if may_appoint && after.count(Table::Delegation) > 0 {
+        warnings.extend(after.rows::<Account>().filter_map(|account| voided_invitation(before, after, &account)));
+    }
+    warnings
+}
+
+fn deleted(state: &State, delegation: &Delegation, lead: &Reference) -> String {
+    let kind = lead.kind.to_lowercase();
+    format!("the deleted {kind} `{}` no longer leads delegation `{}`", name_now(state, lead), delegation.name)
+}
+
+fn cure(delegation: &Delegation) -> String {
+    format!("remove the entry with `selvedge delegation set {}`, then name any replacement", delegation.name)
+}
+
+fn voided_invitation(before: &State, after: &State, account: &Account) -> Option<String> {
+    let secret = &account.invitation.as_ref()?.secret_sha256;
+    let name = after.by_id::<User>(account.id()).filter(|user| after.scope_of_user(user).is_some())?.user_name;
+    let works = |state: &State| state.invited(secret, after.time_ms()).is_ok();
+    (works(before) && !works(after)).then(|| {
+        format!(
+            "the invitation of `{name}` is not valid for a team lead: create a new link with \
+             `selvedge user resend {name}`, and pass it on yourself"
+        )
+    })
+}
+
+/// Warns when a delegated application is denied or disabled, but others on its ports are not. Only connectors know
+/// whether those lead to the same server. From then on, the lead cannot add more.
+fn possible_aliases(before: &State, after: &State, objects: &[&Object]) -> Vec<String> {
+    if after.count(Table::Delegation) == 0 {
+        return Vec::new();
+    }
+    let denies = Vec::from_iter(objects.iter().filter_map(|object| match object {
+        Object::Policy(written) => after.find::<Policy>(IndexKey::name(&written.name)).filter(Policy::is_deny),
+        _ => None,
+    }));
+    let is_blocked = |segment: &Segment| segment.disabled && !segment.disabled_by_lead;
+    let segments = Vec::from_iter(after.rows::<Segment>());
+    let mut warnings = Vec::new();
+    for delegation in after.rows::<Delegation>() {
+        let team = || segments.iter().filter(|it| it.groups.contains(&delegation.segment_group));
+        let open = || team().filter(|it| !is_blocked(it));
+        for segment in team().filter(|it| is_blocked(it)) {
+            if !before.by_id::<Segment>(segment.id()).is_some_and(|old| is_blocked(&old)) {
+                warnings.extend(alias_warning("you are disabling", segment, open()));
+            }
+        }
+        for policy in &denies {
+            let named = Vec::from_iter(policy.references.iter().filter_map(|it| it.id));
+            let is_named = |it: &Segment| it.groups.iter().chain(&it.id).any(|id| named.contains(id));
+            let cause = format!("policy `{}` covers", policy.name);
+            // A denied network covers its aliases.
+            for segment in team().filter(|it| is_named(it) && !it.hosts.is_empty()) {
+                warnings.extend(alias_warning(&cause, segment, open().filter(|it| !is_named(it))));
+            }
+        }
+    }
+    warnings
+}
+
+fn alias_warning<'a>(cause: &str, segment: &Segment, others: impl Iterator<Item = &'a Segment>) -> Option<String> {
+    let is_shared = |range: &PortRange| {
+        segment
+            .ports
+            .iter()
+            .any(|it| it.transport == range.transport && it.first <= range.last && range.first <= it.last)
+    };
+    let mut aliases = others.filter(|other| other.ports.iter().any(is_shared));
+    let names = Vec::from_iter(aliases.by_ref().take(ALIASES_NAMED_MAX).map(|it| format!("`{}`", it.name))).join(", ");
+    let more = if aliases.next().is_some() { " and more" } else { "" };
+    (!names.is_empty()).then(|| {
+        format!(
+            "{cause} the delegated application `{}`, but its lead may have another name for the same server \
+             ({names}{more}): to be sure, deny its application group or its address",
+            segment.name
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use selvedge_domain::Body;
+    use selvedge_domain::command::{AddUser, Apply, Invite};
+    use selvedge_domain::spec::{Key, Kind};
+    use selvedge_domain::testing::{Replica, apply, group_objects, objects};
+
+    use super::*;
+
+    const DELEGATION: &str = "{kind: SegmentGroup, name: pay}\n---\n\
+        {kind: Delegation, name: pay, segment_group: pay, groups: [leads], networks: [10.1.0.0/24], connector_groups: [g]}";
+
+    fn warned(replica: &mut Replica, change: Apply) -> String {
+        let before = replica.state.clone();
+        replica.done(replica.owner(), Body::Apply(change.clone()));
+        let written = Vec::from_iter(change.puts.iter().filter_map(|put| put.object.as_ref()));
+        warnings(&before, &replica.state, &written).concat()
+    }
+
+    #[test]
+    fn denying_or_disabling_a_delegated_application_names_its_possible_aliases() {
+        let mut replica = Replica::new();
+        replica.done(replica.owner(), apply(group_objects()));
+        let delegation = DELEGATION.replace("networks", "hosts: ['*.pay.test'], networks");
+        let yaml = format!("{{kind: Group, name: leads}}\n---\n{{kind: Zone, name: pay.test}}\n---\n{delegation}");
+        replica.done(replica.owner(), apply(objects(&yaml)));
+        let segment = |name: &str, port: u16, disabled: bool| {
+            format!(
+                "{{kind: Segment, name: {name}, groups: [pay], hosts: [{name}.pay.test], tcp: ['{port}'], \
+                 connector_groups: [g], disabled: {disabled}}}"
+            )
+        };
+        let deny = |target: &str| format!("{{kind: Policy, name: p, deny: {{groups: [leads], {target}}}}}");
+        for (yaml, aliases) in [
+            (segment("a", 443, false), None),
+            (segment("b", 443, false), None),
+            (segment("c", 22, false), None),
+            (deny("segments: [a]"), Some("`b`")),
+            (deny("segments: [a, b]"), None),
+            (deny("segments: [c]"), None),
+            (deny("segment_groups: [pay]"), None),
+            (segment("b", 443, true), Some("`a`")),
+            (deny("segments: [a]"), None),
+        ] {
+            let warning = warned(&mut replica, Apply { puts: objects(&yaml), ..Apply::default() });
+            assert_eq!(warning.split(['(', ')']).nth(1), aliases, "{yaml}");
+        }
+    }
+
+    #[test]
+    fn a_voided_invitation_and_a_deleted_group_of_leads_are_reported() {
+        let mut replica = Replica::new();
+        replica.done(replica.owner(), apply(group_objects()));
+        let invite = Invite { secret_sha256: vec![3; 32], life_ms: 3_600_000, is_owner: None, by_mail: true };
+        let add =
+            AddUser { user_name: "ann@example.com".into(), groups: vec!["leads".into()], invite, ..AddUser::default() };
+        replica.done(replica.owner(), Body::AddUser(add));
+        let put = |yaml: &str| Apply { puts: objects(yaml), ..Apply::default() };
+        assert!(warned(&mut replica, put(DELEGATION)).contains("the invitation of `ann@example.com`"));
+
+        let deletes = vec![Key { kind: Kind::Group, name: "leads".into() }.into()];
+        assert!(warned(&mut replica, Apply { deletes, ..Apply::default() }).contains("the deleted group `leads`"));
+        assert_eq!(warned(&mut replica, put("{kind: Group, name: leads}")), "");
+        let listed = |state: &State| state.rows::<Delegation>().next().unwrap().spec(state).groups.len();
+        assert_eq!((listed(&replica.state), findings(&replica.state).len()), (0, 1));
+        assert_eq!(warned(&mut replica, put(DELEGATION)), "");
+        assert_eq!((listed(&replica.state), findings(&replica.state).len()), (1, 0));
+    }
+}

@@ -1,0 +1,84 @@
+//! Findings about the networks between brokers and everything else.
+
+use std::collections::BTreeMap;
+
+use selvedge_api::health::Finding;
+use selvedge_broker_context::names::name_of;
+use selvedge_domain::limits::{ADDRESSES_MAX, ADDRESSES_PER_PRINCIPAL_MAX};
+use selvedge_domain::rows::{Address, Portal};
+use selvedge_domain::{Id, State};
+use selvedge_proto::feature::WEB_APPLICATIONS_3;
+
+use crate::JobsContext;
+
+/// Says so if this broker's advertised address seems to lead nowhere.
+pub(crate) async fn unreachable(context: &JobsContext) -> Option<Finding> {
+    let why = context.edge.as_ref()?.unreachable(!context.site.forwarded_for_from.is_empty()).await?;
+    let own = context.cluster.state().broker(context.cluster.node())?;
+    let message = format!("broker `{}` advertises {}, but {why}", own.name, own.edge);
+    let next = "correct `edge.advertise` or `host`, or the DNS record, firewall or load balancer in front of it";
+    Some(Finding::new("edge_unreachable", own.name, message, next))
+}
+
+/// Returns the findings, and a note for each machine that does not connect directly.
+pub(crate) fn examine(context: &JobsContext, state: &State) -> (Vec<Finding>, Vec<String>) {
+    let (mut findings, mut notes) = (addresses(state), Vec::new());
+    for (id, machine) in context.edge.iter().flat_map(|edge| edge.machines()) {
+        let name = || name_of(state, id).unwrap_or_else(|| id.to_string());
+        if !machine.way.is_empty() {
+            notes.push(format!("`{}` connects {}", name(), machine.way));
+        }
+        if let Some(portal) = state.by_id::<Portal>(id)
+            && !machine.features.iter().any(|it| it == WEB_APPLICATIONS_3)
+            && let Some(application) =
+                state.web_applications_of(portal.group).iter().find(|it| it.spec.needs_version_3())
+        {
+            let message = format!(
+                "portal `{}` is too old for web application `{}`: it hides applications with pinned certificates or \
+                 identity headers, and does not support tokens",
+                name(),
+                application.spec.name
+            );
+            findings.push(Finding::new("portal_too_old", name(), message, "upgrade the portal"));
+        }
+        if !machine.trouble.is_empty() {
+            let (subject, message) =
+                (format!("{} ({id})", name()), format!("`{}` reports: {}", name(), machine.trouble));
+            let (kind, next) = match state.by_id::<Portal>(id) {
+                Some(portal) if state.phone_access(portal.group).is_some_and(|access| access.enabled) => (
+                    "portal_certificate",
+                    "see its log, then correct its `certificates`, `acme` or `phones.listen`, or the application's TLS settings",
+                ),
+                Some(_) => (
+                    "portal_certificate",
+                    "see its log, then correct its `certificates` or `acme`, or the application's `tls`, `http2` or `certificate_sha256`",
+                ),
+                None => ("machine_not_ready", "see its log"),
+            };
+            findings.push(Finding::new(kind, subject, message, next));
+        }
+    }
+    (findings, notes)
+}
+
+/// Users, workloads and clusters that have nearly used up their IPv4 addresses for private names.
+fn addresses(state: &State) -> Vec<Finding> {
+    let mut counts = BTreeMap::<Id, usize>::new();
+    state.rows::<Address>().for_each(|row| *counts.entry(row.principal.unwrap_or_default()).or_default() += 1);
+    let is_low = |count: usize, max: usize| count * 10 >= max * 9;
+    let finding = |subject: String, who: &str, count: usize, max: usize| {
+        let message = format!("{who} has requested IPv4 addresses for {count} private names; the limit is {max}");
+        let next =
+            "narrow the wildcard that `selvedge discover` shows; an address is free again after 30 days without use";
+        Finding::new("addresses_low", subject, message, next)
+    };
+    let total = counts.values().sum();
+    let cluster =
+        is_low(total, ADDRESSES_MAX).then(|| finding("cluster".to_owned(), "the cluster", total, ADDRESSES_MAX));
+    let principals =
+        counts.into_iter().filter(|(_, count)| is_low(*count, ADDRESSES_PER_PRINCIPAL_MAX)).map(|(id, count)| {
+            let name = name_of(state, id).unwrap_or_else(|| id.to_string());
+            finding(id.to_string(), &format!("`{name}`"), count, ADDRESSES_PER_PRINCIPAL_MAX)
+        });
+    principals.chain(cluster).collect()
+}

@@ -1,0 +1,256 @@
+//! Users of the local directory: inviting, resetting, regrouping, unlocking and deleting them.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use selvedge_api::change::ChangedInfo;
+use selvedge_api::invitations::{Invitee, is_list};
+use selvedge_api::people::{Invited, NewUser, Regrouped, UserGroups, UserRename, UserReset, WhichLocalUser};
+use selvedge_broker_context::Problem;
+use selvedge_broker_context::auth::Caller;
+use selvedge_broker_context::bearer::{new_secret, sha256};
+use selvedge_broker_context::change::{Changed, Wanted};
+use selvedge_broker_context::input::Input;
+use selvedge_domain::command::{
+    AddUser, Body, ChangeUser, GroupChanges, Invite, InviteUsers, Resend, UserChange, UserNames,
+};
+use selvedge_domain::rows::{Account, Directory, MailStatus, User};
+use selvedge_domain::state::{IndexKey, Table};
+use selvedge_domain::{Id, Rejected, RejectedCode, State as Applied};
+use unicode_normalization::UnicodeNormalization as _;
+
+use super::access::shown_before;
+use super::group_names::{self, tidied};
+use super::invitations::mail;
+use crate::Context;
+use crate::api::no_randomness;
+use crate::api::policy::explain::user_id;
+
+const INVITATION_PREFIX: &str = "svi_";
+const LIFE_S_DEFAULT: u64 = 3 * 24 * 3_600;
+
+/// Creates a user in the local directory, and returns their invitation.
+///
+/// Given the address or `directory/userName` of a provisioned user without an identity provider, it invites that user.
+#[utoipa::path(post, operation_id = "add_user", path = "/api/v1/users/add", tag = "identity", request_body = NewUser,
+    responses((status = 201, body = Invited), (status = 409, body = Problem), (status = 422, body = Problem)))]
+pub(crate) async fn add(
+    State(context): State<Arc<Context>>,
+    caller: Caller,
+    wanted: Wanted,
+    Input(new): Input<NewUser>,
+) -> Result<Response, Problem> {
+    if is_list(&new.user_name) {
+        return Err(Problem::invalid("the name looks like a list: give one address, or use `selvedge user import`"));
+    }
+    let (secret, mut invite) = invitation(new.life_s, Some(new.owner))?;
+    let (user_name, groups) = (new.user_name.nfc().collect::<String>(), tidied(&new.groups));
+    let state = context.newest().await?;
+    let is_provisioned =
+        |user: &User| !new.owner && !state.has_sso(user) && (!state.is_local_user(user) || state.is_uninvited(user));
+    if let Some(user) = existing(&state, &user_name).filter(is_provisioned) {
+        let name = qualified_name(&state, &user);
+        if !is_specific(&user_name) || !groups.is_empty() || !new.display_name.is_empty() || new.expires.is_some() {
+            let why = format!(
+                "the user `{name}` already exists: to invite them, give exactly that name, without groups, full name or \
+                 end date; for somebody else, choose another name"
+            );
+            return Err(Rejected::new(RejectedCode::Conflict, why).into());
+        }
+        let body = Body::InviteUsers(InviteUsers { new: Vec::new(), resent: vec![Resend { user: user.id(), invite }] });
+        let changed = context.change(&caller, &wanted, "user.add", &format!("user/{}", user.id()), body).await?;
+        return invited(&context, &changed, secret, vec![format!("this link is for the existing user `{name}`")]);
+    }
+    let mut notes = group_names::check(&state, &groups, &[])?;
+    if let Some(note) = not_synchronised(&state).filter(|_| !new.owner) {
+        if state.all_named(Table::User, &user_name).len() > 1 {
+            return Err(Problem::conflict("several directories have this user: invite `DIRECTORY/NAME`"));
+        }
+        notes.push(note);
+    }
+    let user = User { user_name: user_name.clone(), ..User::default() };
+    invite.by_mail = !new.no_mail && mail::recipient(&context.cluster.state(), &user, &groups).is_some();
+    let expires_ms = new.expires.as_deref().map_or(Ok(0), super::end_dates::parse)?;
+    let target = format!("user:{user_name}");
+    let body = Body::AddUser(AddUser { user_name, display_name: new.display_name, expires_ms, groups, invite });
+    invited(&context, &context.change(&caller, &wanted, "user.add", &target, body).await?, secret, notes)
+}
+
+/// Resets the passkey or password of a user, signs them out, and returns a new invitation.
+#[utoipa::path(post, operation_id = "reset_user", path = "/api/v1/users/reset", tag = "identity", request_body = UserReset,
+    responses((status = 201, body = Invited), (status = 404, body = Problem), (status = 409, body = Problem)))]
+pub(crate) async fn reset(
+    State(context): State<Arc<Context>>,
+    caller: Caller,
+    wanted: Wanted,
+    Input(reset): Input<UserReset>,
+) -> Result<Response, Problem> {
+    let (secret, mut invite) = invitation(reset.life_s, reset.owner)?;
+    let state = context.newest().await?;
+    let user = state.by_id::<User>(local_user_id(&state, &reset.user)?);
+    invite.by_mail = !reset.no_mail && user.is_some_and(|user| mail::recipient(&state, &user, &[]).is_some());
+    let (_, changed) = change(&context, &caller, &wanted, &reset.user, UserChange::Reset(invite)).await?;
+    invited(&context, &changed, secret, Vec::new())
+}
+
+/// Changes a user's membership of local groups.
+#[utoipa::path(post, operation_id = "regroup_user", path = "/api/v1/users/groups", tag = "identity", request_body = UserGroups,
+    responses((status = 200, body = Regrouped), (status = 404, body = Problem), (status = 409, body = Problem)))]
+pub(crate) async fn regroup(
+    State(context): State<Arc<Context>>,
+    caller: Caller,
+    wanted: Wanted,
+    Input(groups): Input<UserGroups>,
+) -> Result<Response, Problem> {
+    let changes = GroupChanges { add: tidied(&groups.add), remove: tidied(&groups.remove) };
+    let state = context.newest().await?;
+    let mut notes = group_names::check(&state, &changes.add, &changes.remove)?;
+    notes.extend(super::end_dates::kept(&state, local_user_id(&state, &groups.user)?, &changes.add));
+    let (_, changed) = change(&context, &caller, &wanted, &groups.user, UserChange::Groups(changes)).await?;
+    Ok(changed.answer(StatusCode::OK, Regrouped { notes, changed: changed.info(&context) }))
+}
+
+/// Renames a local user. A new user name voids a pending invitation.
+#[utoipa::path(post, operation_id = "rename_user", path = "/api/v1/users/rename", tag = "identity", request_body = UserRename,
+    responses((status = 200, body = ChangedInfo), (status = 404, body = Problem), (status = 409, body = Problem),
+        (status = 422, body = Problem)))]
+pub(crate) async fn rename(
+    State(context): State<Arc<Context>>,
+    caller: Caller,
+    wanted: Wanted,
+    Input(new): Input<UserRename>,
+) -> Result<Response, Problem> {
+    if new.user_name.as_deref().is_some_and(is_list) {
+        return Err(Problem::invalid("`user_name` looks like a list: give one address"));
+    }
+    let names = UserNames { user_name: new.user_name.map(|name| name.nfc().collect()), display_name: new.display_name };
+    let (_, changed) = change(&context, &caller, &wanted, &new.user, UserChange::Rename(names)).await?;
+    Ok(changed.answer(StatusCode::OK, changed.info(&context)))
+}
+
+/// Unlocks a local user's account.
+#[utoipa::path(post, operation_id = "unlock_user", path = "/api/v1/users/unlock", tag = "identity", request_body = WhichLocalUser,
+    responses((status = 200, body = ChangedInfo), (status = 404, body = Problem)))]
+pub(crate) async fn unlock(
+    State(context): State<Arc<Context>>,
+    caller: Caller,
+    wanted: Wanted,
+    Input(which): Input<WhichLocalUser>,
+) -> Result<Response, Problem> {
+    let (_, changed) = change(&context, &caller, &wanted, &which.user, UserChange::Unlock(())).await?;
+    Ok(changed.answer(StatusCode::OK, changed.info(&context)))
+}
+
+/// Deletes a local user, which ends their sessions. The response also has `made`, as from `GET /api/v1/made`.
+#[utoipa::path(post, operation_id = "delete_user", path = "/api/v1/users/delete", tag = "identity", request_body = WhichLocalUser,
+    responses((status = 200, body = ChangedInfo), (status = 404, body = Problem)))]
+pub(crate) async fn delete(
+    State(context): State<Arc<Context>>,
+    caller: Caller,
+    wanted: Wanted,
+    Input(which): Input<WhichLocalUser>,
+) -> Result<Response, Problem> {
+    let (user, changed) = change(&context, &caller, &wanted, &which.user, UserChange::Delete(())).await?;
+    Ok(changed.answer(StatusCode::OK, super::made::changed_maker(&context, &caller, user, changed.info(&context))))
+}
+
+/// The state of a user's account, for lists; none if they have none.
+pub(crate) fn status(state: &Applied, user: Id) -> Option<&'static str> {
+    let account = state.by_id::<Account>(user)?;
+    Some(match account.invitation {
+        Some(invitation) if state.invited(&invitation.secret_sha256, state.time_ms()).is_ok() => {
+            match invitation.mail() {
+                MailStatus::NotMailed | MailStatus::Sent => "invited",
+                MailStatus::Unsent => "unsent",
+                MailStatus::Undeliverable => "undeliverable",
+            }
+        }
+        _ if !account.passkeys.is_empty() => "passkey",
+        _ if !account.has_password => "expired",
+        _ if account.locked_until_ms > state.time_ms() => "locked",
+        _ => "password",
+    })
+}
+
+async fn change(
+    context: &Arc<Context>,
+    caller: &Caller,
+    wanted: &Wanted,
+    name: &str,
+    change: UserChange,
+) -> Result<(Id, Changed), Problem> {
+    let user = local_user_id(&*context.newest().await?, name)?;
+    let action = match change {
+        UserChange::Reset(_) => "user.reset",
+        UserChange::Groups(_) => "user.groups",
+        UserChange::Rename(_) => "user.rename",
+        UserChange::Unlock(()) => "user.unlock",
+        UserChange::Delete(()) => "user.delete",
+    };
+    let body = Body::ChangeUser(ChangeUser { user, change: Some(change) });
+    Ok((user, context.change(caller, wanted, action, &format!("user/{user}"), body).await?))
+}
+
+/// Finds a user by name or ID, and prefers a local user to namesakes.
+pub(crate) fn local_user_id(state: &Applied, name: &str) -> Result<Id, Problem> {
+    let local = state.local_directory().and_then(|local| state.find::<User>(IndexKey::scoped(local.id(), name)));
+    local.map_or_else(|| user_id(state, name), |user| Ok(user.id()))
+}
+
+/// The user of this name, if the cluster's version lets existing users be invited.
+pub(crate) fn existing(state: &Applied, name: &str) -> Option<User> {
+    state.by_id::<User>(local_user_id(state, name).ok()?).filter(|_| state.has_version_4())
+}
+
+/// A note about new local users, if the administrator may have meant the users of a synchronised directory.
+pub(crate) fn not_synchronised(state: &Applied) -> Option<String> {
+    let name = state.rows::<Directory>().find(|it| it.sync.is_some() && it.login.is_none())?.name;
+    Some(format!(
+        "new users are local, so the sync of `{name}` cannot disable them; to invite its users, give their names as in \
+         `selvedge user list`"
+    ))
+}
+
+/// Returns true for an address or `directory/userName`. A short name such as `ann` may be meant for a newcomer, who
+/// must not get the account of a namesake.
+pub(crate) fn is_specific(name: &str) -> bool {
+    name.contains(['@', '/'])
+}
+
+pub(crate) fn qualified_name(state: &Applied, user: &User) -> String {
+    let directory = user.directory.and_then(|id| state.by_id::<Directory>(id));
+    directory.map_or_else(|| user.user_name.clone(), |directory| format!("{}/{}", directory.name, user.user_name))
+}
+
+/// A new secret, and what the log stores of it.
+pub(crate) fn invitation(life_s: Option<u64>, is_owner: Option<bool>) -> Result<(String, Invite), Problem> {
+    let secret = new_secret(INVITATION_PREFIX).ok_or_else(no_randomness)?;
+    let life_ms = life_s.unwrap_or(LIFE_S_DEFAULT).saturating_mul(1_000);
+    let invite = Invite { secret_sha256: sha256(&secret).to_vec(), life_ms, is_owner, by_mail: false };
+    Ok((secret, invite))
+}
+
+pub(crate) fn invitation_link(context: &Context, secret: &str) -> String {
+    format!("{}/login/invitation?code={secret}", context.public_url)
+}
+
+/// The user and expiry of the first of these invitations that is stored. None is if the request was a retry.
+pub(crate) fn stored_invitation(state: &Applied, secrets: &[String]) -> Result<(User, u64), Problem> {
+    let account = secrets.iter().find_map(|secret| state.find::<Account>(IndexKey::secret(&sha256(secret))));
+    account.and_then(|it| Some((state.by_id::<User>(it.id())?, it.invitation?.expires_ms))).ok_or_else(shown_before)
+}
+
+fn invited(context: &Context, changed: &Changed, secret: String, mut notes: Vec<String>) -> Result<Response, Problem> {
+    let state = changed.state(context)?;
+    let invitation = invitation_link(context, &secret);
+    let secrets = [secret];
+    let (user, expires_ms) = stored_invitation(&state, &secrets)?;
+    let id = user.id().to_string();
+    let mut invitee = Invitee { user_name: user.user_name, invitation: Some(invitation.clone()), ..Invitee::default() };
+    notes.extend(mail::send(context, &state, std::slice::from_mut(&mut invitee), &secrets, expires_ms));
+    let invited =
+        Invited { id, invitation, mail_to: invitee.mail_to, expires_ms, notes, changed: changed.info(context) };
+    Ok(changed.answer(StatusCode::CREATED, invited))
+}

@@ -1,0 +1,19 @@
+//! Routes for the configuration, and for explaining and simulating its effect.
+
+pub(super) mod config;
+pub(super) mod explain;
+pub(super) mod lifecycle;
+pub(super) mod managed;
+pub(super) mod objects;
+pub(super) mod preview;
+pub(super) mod reach;
+pub(super) mod released_cli;
+pub(super) mod revisions;
+pub(super) mod sealing;
+pub(super) mod simulate;
+pub(super) mod software;
+pub mod steps;
+pub(super) mod surprises;
+pub(super) mod talk;
+pub mod usage;
+pub(super) mod web_surprises;

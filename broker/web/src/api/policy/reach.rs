@@ -1,0 +1,218 @@
+//! Who can reach an application, and what a user or workload can reach.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use selvedge_api::explain::{PrincipalView, ReachableView, WhatCan, WhoCan};
+use selvedge_broker_context::Problem;
+use selvedge_broker_context::auth::Caller;
+use selvedge_broker_context::input::Params;
+use selvedge_broker_context::read::Seen;
+use selvedge_domain::State as Applied;
+use selvedge_domain::name::{Host, Pattern};
+use selvedge_domain::policy::{self, Context as Circumstances, Principal};
+use selvedge_domain::rows::{
+    Directory, PortRange, PortalToken, Posture, Segment, Transport, User, WebApplication, Workload,
+};
+use selvedge_domain::segment::{Endpoint, parse_network, transport_name};
+use serde::Deserialize;
+use utoipa::IntoParams;
+
+use super::explain::{Asked, behind_portal, circumstances, endpoint, in_each_browser, is_phone, of_program, principal};
+use crate::Context;
+use crate::api::ROWS_MAX;
+
+/// The application in question.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Application {
+    /// Host name or address.
+    host: String,
+    /// Port.
+    port: u16,
+    /// `tcp` (default) or `udp`.
+    transport: Option<String>,
+}
+
+/// Lists who can reach an application. Assumes that every user has just signed in. Ignores allow rules with conditions
+/// on source addresses or programs.
+#[utoipa::path(get, path = "/api/v1/reach/who", tag = "policy", params(Application),
+    responses((status = 200, body = WhoCan), (status = 404, body = Problem), (status = 422, body = Problem)))]
+pub(crate) async fn who_can(
+    State(context): State<Arc<Context>>,
+    Seen(state): Seen,
+    caller: Caller,
+    Params(application): Params<Application>,
+) -> Result<Json<WhoCan>, Problem> {
+    let Application { host, port, transport } = application;
+    let endpoint =
+        endpoint(&behind_portal(&state, Asked { host: Some(host), port: Some(port), transport, ..Asked::default() }))?;
+    let task = tokio::task::spawn_blocking(move || {
+        crate::api::people::leads::check_endpoint(&context, &state, &caller, &endpoint)?;
+        let indexes = context.decider.indexes(&state);
+        if indexes.segments.matched(&endpoint).is_empty() {
+            return Err(Problem::not_found("no application matches this host and port"));
+        }
+        let is_published = published(&state).contains(&endpoint);
+        let mut answer = WhoCan { count: 0, principals: Vec::new() };
+        for principal in policy::might_reach(&state, &indexes.segments, &indexes.policies, &endpoint) {
+            let reaches = |circumstances| context.decider.decide(&state, principal, &endpoint, &circumstances).allowed;
+            let browser = if is_published { in_each_browser(&context, &state, principal) } else { Vec::new() };
+            let program = as_program(&context, &state, principal, &endpoint);
+            if on_each_device(&context, &state, principal)?.into_iter().chain(browser).chain(program).any(reaches) {
+                answer.count += 1;
+                if answer.principals.len() < ROWS_MAX {
+                    answer.principals.push(view(&state, principal));
+                }
+            }
+        }
+        Ok(Json(answer))
+    });
+    task.await.map_err(|error| Problem::internal(&error))?
+}
+
+/// The circumstances of a principal on each device on which they are logged in; if none of them has the client,
+/// also on one that does and satisfies every posture profile.
+pub(crate) fn on_each_device(
+    context: &Context,
+    state: &Applied,
+    principal: Principal,
+) -> Result<Vec<Circumstances>, Problem> {
+    let user = match principal {
+        Principal::User(user) => user,
+        Principal::Anonymous(_) => return Ok(Vec::new()),
+        Principal::Workload(_) | Principal::Device(_) => {
+            return Ok(vec![circumstances(context, state, principal, None)?]);
+        }
+    };
+    let logins = state.logins_of(user).into_iter().filter(|login| state.user_in(login).is_some());
+    let devices = Vec::from_iter(logins.filter_map(|login| login.device));
+    let mut each = Vec::new();
+    for device in &devices {
+        // The user can sign in again at any time.
+        let strongest = context.decider.indexes(state).policies.strongest_login();
+        let on_device = circumstances(context, state, principal, Some(&device.to_string()))?;
+        each.push(on_device.with_new_login().with_strength(strongest));
+    }
+    if devices.iter().all(|device| is_phone(state, *device)) {
+        let posture = state.rows::<Posture>().map(|row| row.profile.name).collect();
+        each.push(Circumstances { posture, ..circumstances(context, state, principal, None)? });
+    }
+    Ok(each)
+}
+
+/// The circumstances of an anonymous caller, or of a workload that has a token for this endpoint.
+fn as_program(context: &Context, state: &Applied, principal: Principal, endpoint: &Endpoint) -> Option<Circumstances> {
+    let is_for_it = |token: &PortalToken| {
+        state.by_id::<WebApplication>(token.application).is_some_and(|row| row.endpoint(state).as_ref() == Ok(endpoint))
+    };
+    let is_program = match principal {
+        Principal::Workload(id) => state.portal_tokens_of(id, context.cluster.now_ms()).iter().any(is_for_it),
+        other => matches!(other, Principal::Anonymous(_)),
+    };
+    is_program.then(|| of_program(context, state, principal, endpoint))
+}
+
+/// What browsers can reach through portals.
+pub(crate) fn published(state: &Applied) -> BTreeSet<Endpoint> {
+    state.rows::<WebApplication>().filter_map(|application| application.endpoint(state).ok()).collect()
+}
+
+pub(crate) fn view(state: &Applied, principal: Principal) -> PrincipalView {
+    match principal {
+        Principal::User(id) => {
+            let user = state.by_id::<User>(id).unwrap_or_default();
+            let directory = user.directory.and_then(|id| state.by_id::<Directory>(id)).map(|row| row.name);
+            PrincipalView { id: format!("user/{id}"), name: user.user_name, directory }
+        }
+        Principal::Anonymous(id) => {
+            let name = state.by_id::<WebApplication>(id).map(|row| row.spec.name).unwrap_or_default();
+            PrincipalView { id: principal.to_string(), name: format!("anonymous ({name})"), directory: None }
+        }
+        Principal::Workload(id) | Principal::Device(id) => {
+            let name = state.by_id::<Workload>(id).map(|row| row.name).unwrap_or_default();
+            PrincipalView { id: format!("workload/{id}"), name, directory: None }
+        }
+    }
+}
+
+/// Whose access is in question.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Whose {
+    /// User, as `userName` or `directory/userName`.
+    user: Option<String>,
+    /// Name of a workload.
+    workload: Option<String>,
+    /// ID of the user's device; if omitted, any on which the user is signed in.
+    device: Option<String>,
+}
+
+/// Lists what a user or workload can reach. Assumes that they have just signed in.
+#[utoipa::path(get, path = "/api/v1/reach/what", tag = "policy", params(Whose),
+    responses((status = 200, body = WhatCan), (status = 404, body = Problem)))]
+pub(crate) async fn what_can(
+    State(context): State<Arc<Context>>,
+    Seen(state): Seen,
+    Params(whose): Params<Whose>,
+) -> Result<Json<WhatCan>, Problem> {
+    let Whose { user, workload, device } = whose;
+    let principal = principal(&state, &Asked { user, workload, ..Asked::default() })?;
+    let browser = if device.is_none() { in_each_browser(&context, &state, principal) } else { Vec::new() };
+    let each = match device {
+        Some(device) => vec![circumstances(&context, &state, principal, Some(&device))?],
+        None => on_each_device(&context, &state, principal)?,
+    };
+    let task = tokio::task::spawn_blocking(move || {
+        let published = published(&state);
+        let reaches = |host: &Host, range: &PortRange| {
+            let (Ok(transport), Ok(port)) = (Transport::try_from(range.transport), u16::try_from(range.first)) else {
+                return false;
+            };
+            let endpoint = Endpoint { host: host.clone(), port, transport };
+            let program =
+                published.contains(&endpoint).then(|| as_program(&context, &state, principal, &endpoint)).flatten();
+            let mut each = each.iter().chain(browser.iter().filter(|_| published.contains(&endpoint))).chain(&program);
+            each.any(|circumstances| context.decider.decide(&state, principal, &endpoint, circumstances).allowed)
+        };
+        let mut applications = Vec::new();
+        for segment in state.rows::<Segment>() {
+            let (mut hosts, mut ports) = (BTreeSet::new(), BTreeSet::new());
+            for (written, host) in samples(&segment) {
+                for range in segment.ports.iter().filter(|range| reaches(&host, range)) {
+                    hosts.insert(written.clone());
+                    ports.insert((range.first, range.last, range.transport));
+                }
+            }
+            if !hosts.is_empty() {
+                let (hosts, ports) = (hosts.into_iter().collect(), ports.into_iter().map(port_text).collect());
+                applications.push(ReachableView { segment: segment.name, hosts, ports });
+            }
+        }
+        applications.sort_by(|a, b| a.segment.cmp(&b.segment));
+        Json(WhatCan { applications })
+    });
+    task.await.map_err(|error| Problem::internal(&error))
+}
+
+/// A host for each pattern and network of a segment.
+pub(crate) fn samples(segment: &Segment) -> Vec<(String, Host)> {
+    let host = |written: &String| match Pattern::parse(written).ok()? {
+        Pattern::Exact(name) => Some((written.clone(), Host::Name(name))),
+        _ => Some((written.clone(), Host::parse(&written.replacen('*', "any", 1)).ok()?)),
+    };
+    let network = |written: &String| Some((written.clone(), Host::Address(parse_network(written)?.addr())));
+    segment.hosts.iter().filter_map(host).chain(segment.networks.iter().filter_map(network)).collect()
+}
+
+fn port_text((first, last, transport): (u32, u32, i32)) -> String {
+    let ports = if first == last { first.to_string() } else { format!("{first}-{last}") };
+    match Transport::try_from(transport) {
+        Ok(Transport::Udp) => format!("{ports}/{}", transport_name(Transport::Udp)),
+        _ => ports,
+    }
+}
