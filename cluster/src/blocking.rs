@@ -17,7 +17,8 @@ pub enum Blocking {
 }
 
 /// The work panicked, or the runtime is shutting down.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("its blocking work panicked")]
 pub(crate) struct Abandoned;
 
 impl Blocking {

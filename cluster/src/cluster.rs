@@ -11,12 +11,14 @@ use parking_lot::Mutex;
 use selvedge_domain::command::InitCluster;
 use selvedge_domain::decide::VERSION;
 use selvedge_domain::{Asker, Body, Envelope, Id, State, limits};
+use selvedge_proto::jobs::{Job, Jobs};
 use selvedge_proto::peer as wire;
 use selvedge_proto::peer::change_request::Change;
 use selvedge_proto::peer::peer_client::PeerClient;
 use selvedge_proto::peer::peer_server::PeerServer;
 use selvedge_proto::peer::raft_server::RaftServer;
-use selvedge_storage::engine::{self, Engine, segments::Segments};
+use selvedge_storage::engine::segments::Segments;
+use selvedge_storage::engine::{self, Engine};
 use selvedge_storage::room::{Room, Roomy, open_with};
 use selvedge_storage::state::StateStore;
 use tokio::sync::{mpsc, watch};
@@ -39,12 +41,12 @@ use crate::network::{MESSAGE_BYTES_MAX, Network};
 use crate::propose::Done;
 use crate::published::{HashesAt, Published, ToEnforce};
 use crate::raft_types::seeded;
-use crate::read::{Mode, Read};
+use crate::read::{self, Mode, Read};
 use crate::service::{PeerService, RaftService};
 use crate::snapshot::{self, SnapshotHead, Snapshots};
 use crate::status::{Status, status};
 use crate::transport::Listener;
-use crate::{housekeeping, journal, listen, membership, metrics, read, restore, watchdog};
+use crate::{housekeeping, journal, listen, membership, metrics, restore, watchdog};
 
 const SNAPSHOT_DIR: &str = "snapshots";
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -104,7 +106,7 @@ impl Cluster {
         let started = runtime.spawn(async move { start(options, log, state, room).await });
         let core = started.await.map_err(|_| Error::Raft("startup panicked".to_owned()))??;
         // A hung disk may block Raft's only thread.
-        core.tasks.spawn_on(watchdog::watch_writes(core.clone()), &caller);
+        core.jobs.start(Job::vital("disk-watchdog", watchdog::watch_writes(core.clone())).ending_itself());
         Ok(Self { core, runtime, caller })
     }
 
@@ -349,6 +351,11 @@ impl Cluster {
         status(&self.core)
     }
 
+    /// The runner of this broker's jobs. A vital one that fails becomes [`Fatal::Job`].
+    pub fn jobs(&self) -> &Jobs {
+        &self.core.jobs
+    }
+
     /// Waits until this broker must stop, and returns the reason.
     pub async fn fatal(&self) -> Fatal {
         let mut fatal = self.core.fatal.subscribe();
@@ -456,6 +463,10 @@ async fn start(
     let lease_ms = published.state().cluster().map_or(limits::LEASE_MS_DEFAULT, |cluster| cluster.longest_lease_ms());
     let waits = restore::waits(options.dir.path());
     let leases_from_ms = if waits { options.clock.boottime_ms() + surely_over_ms(lease_ms) } else { 0 };
+    let stop = CancellationToken::new();
+    let tasks = TaskTracker::new();
+    let report_to = fatal.clone();
+    let jobs = Jobs::new(&stop, &tasks, move |failure| Fatal::Job(failure).report(&report_to));
     let core = Arc::new(Core {
         node,
         boot: options.dir.boot(),
@@ -491,8 +502,9 @@ async fn start(
         leases_from_ms,
         leaving: AtomicBool::new(false),
         fatal,
-        stop: CancellationToken::new(),
-        tasks: TaskTracker::new(),
+        stop,
+        tasks,
+        jobs,
         dir: options.dir.clone(),
     });
     let listener = options.transport.listen().await.map_err(Error::Socket)?;
@@ -549,25 +561,33 @@ fn spawn(
         others: options.services.unwrap_or_default(),
     };
 
-    let tasks = &core.tasks;
-    tasks.spawn(listen::serve(listener, services, core.stop.clone()));
-    tasks.spawn(enforce::run(core.clone(), options.enforcer, applied, to_enforce));
-    tasks.spawn(enforce::report(core.clone()));
-    tasks.spawn(leader::batch(core.clone(), queued));
-    tasks.spawn(leader::keep_time(core.clone()));
-    tasks.spawn(read::keep_lease(core.clone()));
-    tasks.spawn(acquaintance::keep(core.clone()));
-    tasks.spawn(watchdog::watch_room(core.clone()));
-    tasks.spawn(housekeeping::watch(core.clone()));
-    tasks.spawn(housekeeping::become_whole(core.clone()));
-    tasks.spawn(housekeeping::write_state(core.clone()));
-    tasks.spawn(journal::keep(core.clone()));
-    tasks.spawn(journal::fetch_older(core.clone()));
-    tasks.spawn(housekeeping::keep_connected(core.clone()));
-    tasks.spawn(housekeeping::find_moved(core.clone(), options.look_at));
-    tasks.spawn(housekeeping::keep_log_short(core.clone()));
-    tasks.spawn(housekeeping::forget(core.clone()));
-    tasks.spawn(housekeeping::remove_ended(core.clone()));
-    tasks.spawn(housekeeping::expire(core.clone()));
-    tasks.spawn(membership::keep(core.clone()));
+    let leads = || {
+        let core = core.clone();
+        move || core.leads()
+    };
+    let look_at = options.look_at;
+    for job in [
+        Job::vital("peer-listener", listen::serve(listener, services, core.stop.clone())),
+        Job::vital("enforcement", enforce::run(core.clone(), options.enforcer, applied, to_enforce)),
+        Job::vital("enforcement-reports", enforce::report(core.clone())),
+        Job::vital("proposals", leader::batch(core.clone(), queued)),
+        Job::vital("cluster-time", leader::keep_time(core.clone())),
+        Job::vital("lease", read::keep_lease(core.clone())),
+        Job::vital("peer-greetings", acquaintance::keep(core.clone())),
+        Job::vital("disk-space", watchdog::watch_room(core.clone())),
+        Job::vital("raft-status", housekeeping::watch(core.clone())),
+        Job::vital("log-recovery", housekeeping::become_whole(core.clone())),
+        Job::vital("state-writes", housekeeping::write_state(core.clone())),
+        Job::restarting("event-retention", core.clone(), journal::keep).when(leads()),
+        Job::restarting("older-events", core.clone(), journal::fetch_older),
+        Job::restarting("peer-connections", core.clone(), housekeeping::keep_connected),
+        Job::restarting("moved-peers", core.clone(), move |core| housekeeping::find_moved(core, look_at.clone())),
+        Job::restarting("snapshots", core.clone(), housekeeping::keep_log_short),
+        Job::restarting("expired-rows", core.clone(), housekeeping::forget),
+        Job::restarting("ephemeral-identities", core.clone(), housekeeping::remove_ended).when(leads()),
+        Job::restarting("end-dates", core.clone(), housekeeping::expire).when(leads()),
+        Job::vital("membership", membership::keep(core.clone())),
+    ] {
+        core.jobs.start(job.ending_itself());
+    }
 }

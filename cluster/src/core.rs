@@ -8,6 +8,7 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
 use selvedge_domain::{Id, State};
+use selvedge_proto::jobs::{self, Jobs};
 use selvedge_proto::peer::peer_client::PeerClient;
 use selvedge_storage::DataDir;
 use selvedge_storage::room::Room;
@@ -19,8 +20,7 @@ use tokio_util::task::TaskTracker;
 use crate::acquaintance::Acquaintances;
 use crate::blocking::Blocking;
 use crate::clock::Clock;
-use crate::config::LogLimits;
-use crate::config::Preset;
+use crate::config::{LogLimits, Preset};
 use crate::dial::{Dialer, PeerChannel, Purpose};
 use crate::enforce::Reports;
 use crate::error::{Error, Fatal};
@@ -85,6 +85,7 @@ pub(crate) struct Core {
     pub(crate) fatal: watch::Sender<Option<Fatal>>,
     pub(crate) stop: CancellationToken,
     pub(crate) tasks: TaskTracker,
+    pub(crate) jobs: Jobs,
     /// Keeps the directory locked.
     pub(crate) dir: Arc<DataDir>,
 }
@@ -200,6 +201,11 @@ impl Core {
             }
             core.fail(fatal);
         });
+    }
+
+    /// Pauses between two rounds of a job. Returns false once the broker stops.
+    pub(crate) async fn next_round(&self, pause: Duration) -> bool {
+        self.stop.run_until_cancelled(jobs::pause(pause)).await.is_some()
     }
 
     /// Requests that this broker stop; the first reason counts.

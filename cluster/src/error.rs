@@ -1,6 +1,7 @@
 //! Errors of this crate.
 
 use selvedge_domain::{Id, Rejected};
+use selvedge_proto::jobs;
 use tokio::sync::watch;
 
 /// Why the cluster cannot start, or why a request failed.
@@ -197,6 +198,9 @@ pub enum Fatal {
         /// The last change of the failed attempt.
         index: u64,
     },
+    /// A job without which the broker cannot work has failed.
+    #[error(transparent)]
+    Job(jobs::Failure),
 }
 
 impl Fatal {
@@ -214,6 +218,7 @@ impl Fatal {
             Self::Forgot { .. } => "SE0113",
             Self::StateDamaged { .. } => "SE0114",
             Self::Copies { .. } => "SE0121",
+            Self::Job(_) => jobs::CODE,
         }
     }
 

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
-
 use selvedge_domain::command::{Expire, Forget, RemoveEnded};
 use selvedge_domain::end_date::Schedule;
 use selvedge_domain::{Asker, Body};
 use selvedge_proto::peer as wire;
 
+use crate::blocking::Abandoned;
 use crate::core::Core;
 use crate::dial::{CONNECT_TIMEOUT, Purpose};
 use crate::metrics::LOG_SINCE_SNAPSHOT_BYTES;
@@ -119,16 +119,16 @@ const FORGET_INTERVAL_MS: u64 = 3_600_000;
 const FORGET_ROWS: usize = 1_000;
 
 /// While this broker leads, proposes to remove rows that nobody can ask for any longer.
-pub(crate) async fn forget(core: Arc<Core>) {
+pub(crate) async fn forget(core: Arc<Core>) -> Result<(), Abandoned> {
     let mut looked_ms = core.retention_ms();
-    while core.pause(Duration::from_secs(1)).await.is_ok() {
+    while core.next_round(Duration::from_secs(1)).await {
         let now_ms = core.retention_ms();
         if !core.leads() || now_ms.abs_diff(looked_ms) < FORGET_INTERVAL_MS {
             continue;
         }
         looked_ms = now_ms;
         let state = core.published.state();
-        let Ok(over) = core.blocking.call(move || state.over(now_ms)).await else { return };
+        let over = core.blocking.call(move || state.over(now_ms)).await?;
         for rows in over.chunks(FORGET_ROWS) {
             if let Err(error) = core.propose(Asker::BROKER, Body::Forget(Forget { rows: rows.to_vec() }), None).await {
                 tracing::warn!(%error, "expired rows were not removed");
@@ -136,6 +136,7 @@ pub(crate) async fn forget(core: Arc<Core>) {
             }
         }
     }
+    Ok(())
 }
 
 /// Interval between checks for ephemeral identities that have ended.
@@ -144,10 +145,10 @@ const ENDED_INTERVAL: Duration = Duration::from_secs(10);
 const RETURN_CHECKS: u32 = 12;
 
 /// While this broker leads, proposes to remove ephemeral identities that have ended.
-pub(crate) async fn remove_ended(core: Arc<Core>) {
+pub(crate) async fn remove_ended(core: Arc<Core>) -> Result<(), Abandoned> {
     let mut checks = 0;
-    while core.pause(ENDED_INTERVAL).await.is_ok() {
-        checks = if core.leads() && core.lease.open() { checks + 1 } else { 0 };
+    while core.next_round(ENDED_INTERVAL).await {
+        checks = if core.lease.open() { checks + 1 } else { 0 };
         if checks == 0 {
             continue;
         }
@@ -157,7 +158,7 @@ pub(crate) async fn remove_ended(core: Arc<Core>) {
             let abandoned = if checks > RETURN_CHECKS { state.abandoned_connectors(retention_ms) } else { Vec::new() };
             [state.ended_identities(now_ms), abandoned].concat()
         };
-        let Ok(ended) = core.blocking.call(find).await else { return };
+        let ended = core.blocking.call(find).await?;
         for ids in ended.chunks(FORGET_ROWS) {
             let body = Body::RemoveEnded(RemoveEnded { ids: ids.to_vec() });
             if let Err(error) = core.propose(Asker::BROKER, body, None).await {
@@ -166,18 +167,16 @@ pub(crate) async fn remove_ended(core: Arc<Core>) {
             }
         }
     }
+    Ok(())
 }
 
 /// While this broker leads, proposes to apply the end dates that have passed: one command, and so one record, for each.
-pub(crate) async fn expire(core: Arc<Core>) {
+pub(crate) async fn expire(core: Arc<Core>) -> Result<(), Abandoned> {
     let mut schedule = Schedule::default();
-    while core.pause(Duration::from_secs(1)).await.is_ok() {
+    while core.next_round(Duration::from_secs(1)).await {
         let mut taken = std::mem::take(&mut schedule);
-        if !core.leads() {
-            continue;
-        }
         let (state, now_ms) = (core.published.state(), core.published.now_ms());
-        let Ok((due, kept)) = core.blocking.call(move || (taken.due(&state, now_ms), taken)).await else { return };
+        let (due, kept) = core.blocking.call(move || (taken.due(&state, now_ms), taken)).await?;
         schedule = kept;
         for id in due {
             if let Err(error) = core.propose(Asker::BROKER, Body::Expire(Expire { id }), None).await {
@@ -187,12 +186,13 @@ pub(crate) async fn expire(core: Arc<Core>) {
             }
         }
     }
+    Ok(())
 }
 
 /// Keeps Raft's connections to the other voters open, also between two followers: after the leader dies, an election
 /// takes less time than connecting. Looks for a detour to any that does not answer, and as leader to learners too.
 pub(crate) async fn keep_connected(core: Arc<Core>) {
-    while core.pause(CONNECTED_INTERVAL).await.is_ok() {
+    while core.next_round(CONNECTED_INTERVAL).await {
         let (voters, leads) = (core.voters(), core.leads());
         let is_needed = |peer: &u64| leads || voters.contains(peer) || core.dialer.detours().to(*peer).is_some();
         for peer in core.members().into_iter().filter(|peer| *peer != core.node && is_needed(peer)) {
@@ -249,7 +249,7 @@ pub(crate) async fn keep_log_short(core: Arc<Core>) {
     // Snapshots do not survive a restart: what the log holds beyond `keep_bytes` counts towards the next one.
     let mut snapshot_at_bytes = log.written_bytes().min(core.limits.keep_bytes);
     let mut snapshot_at_index = log.bounds().last_purged.map_or(0, |purged| purged.index);
-    while core.pause(Duration::from_secs(1)).await.is_ok() {
+    while core.next_round(Duration::from_secs(1)).await {
         let written = log.written_bytes();
         ::metrics::gauge!(LOG_SINCE_SNAPSHOT_BYTES).set((written - snapshot_at_bytes) as f64);
         let last = log.bounds().last.map_or(0, |last| last.index);

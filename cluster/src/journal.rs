@@ -20,6 +20,7 @@ use selvedge_types::Backoff;
 use tokio::time::Instant;
 use tonic::{Request, Status};
 
+use crate::blocking::Abandoned;
 use crate::core::Core;
 use crate::dial::Purpose;
 use crate::error::Error;
@@ -96,13 +97,13 @@ pub(crate) fn compact(store: &StateStore, upto_seq: u64) -> Result<(), selvedge_
 }
 
 /// While this broker leads, proposes to remove events that have been kept for long enough.
-pub(crate) async fn keep(core: Arc<Core>) {
-    while core.pause(KEEP_INTERVAL).await.is_ok() {
-        let Some(cluster) = core.published.state().cluster().filter(|_| core.leads()) else { continue };
+pub(crate) async fn keep(core: Arc<Core>) -> Result<(), Abandoned> {
+    while core.next_round(KEEP_INTERVAL).await {
+        let Some(cluster) = core.published.state().cluster() else { continue };
         let (keep_ms, now_ms, store) = (cluster.journal_keep_ms(), core.retention_ms(), core.store.clone());
-        let found = core.blocking.call(move || too_old(&store, now_ms, keep_ms)).await;
+        let found = core.blocking.call(move || too_old(&store, now_ms, keep_ms)).await?;
         match found {
-            Ok(Ok(Some(upto_seq))) => {
+            Ok(Some(upto_seq)) => {
                 tracing::info!(upto_seq, "removing old events");
                 if let Err(error) =
                     core.propose(Asker::BROKER, Body::CompactJournal(CompactJournal { upto_seq }), None).await
@@ -110,11 +111,11 @@ pub(crate) async fn keep(core: Arc<Core>) {
                     tracing::warn!(%error, "old events were not removed");
                 }
             }
-            Ok(Ok(None)) => {}
-            Ok(Err(error)) => tracing::warn!(%error, "cannot read the age of the journal"),
-            Err(_) => return,
+            Ok(None) => {}
+            Err(error) => tracing::warn!(%error, "cannot read the age of the journal"),
         }
     }
+    Ok(())
 }
 
 /// Returns the last event of a command up to which everything has been kept for long enough, once the oldest event has

@@ -42,6 +42,7 @@ use selvedge_link::{dial, metrics, state, udp};
 use selvedge_proto::control::{CutDone, DialAnswer, from_end};
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::Kind;
+use selvedge_proto::jobs::{self, Job};
 use selvedge_proto::proxy_protocol;
 use selvedge_proto::tls::{self, Identity};
 use selvedge_types::name::Host;
@@ -56,7 +57,6 @@ use tokio_util::task::TaskTracker;
 use tracing::{debug, info, warn};
 
 pub use config::{Config, PARKED_HOPS_MAX, SESSIONS_MAX, Valid};
-
 use health::Health;
 use parked::Parked;
 
@@ -130,7 +130,8 @@ async fn serve(service: &Service, config: Valid, inherited: Option<io::Result<Ha
         role.find_brokers().await;
         role.cut_disallowed();
     }
-    let checks = tokio::spawn(health::run(role.clone(), over.clone()));
+    let state = (role.clone(), over.clone());
+    let checks = jobs::start(Job::restarting("health-checks", state, |(role, over)| health::run(role, over)));
     let life = async {
         role.end.replaced.run_until_cancelled(service.run(&role, health)).await;
         let is_restart = role.restart.is_cancelled() && !service.signals.stop.is_cancelled();

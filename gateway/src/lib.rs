@@ -34,21 +34,21 @@ use parking_lot::Mutex;
 use selvedge_link::enrol::EnrolKind;
 use selvedge_link::places::Places;
 use selvedge_link::service::{self, Service};
+use selvedge_proto::jobs::{Job, Jobs};
 use selvedge_session::Client;
 use selvedge_session::dns::Names;
 use tokio::sync::watch;
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-pub use config::Config;
-pub use rules::restore;
-
 use crate::metric_names::GATEWAY_LIMITS;
+pub use config::Config;
 use handshake::Handshakes;
 use passage::Passage;
 use rules::Rules;
+pub use rules::restore;
 use seen::Seen;
 use sockets::Capture;
 
@@ -137,18 +137,18 @@ pub async fn run(service: Service) -> Result<(), Error> {
         config: watch::Sender::new(Arc::new(config.clone())),
     });
     info!(interfaces = config.interfaces.join(" "), pool = %config.pool, "gateway started");
-    let mut tasks = JoinSet::new();
+    let jobs = Jobs::of_service(&CancellationToken::new());
     for [connections, questions] in captures {
-        tasks.spawn(tcp::serve(gateway.clone(), connections.tcp));
-        tasks.spawn(udp::serve(gateway.clone(), connections.udp));
-        tasks.spawn(name_server::serve_streams(gateway.clone(), questions.tcp));
-        tasks.spawn(name_server::serve_datagrams(gateway.clone(), questions.udp));
+        jobs.start(Job::vital("tcp", tcp::serve(gateway.clone(), connections.tcp)));
+        jobs.start(Job::vital("udp", udp::serve(gateway.clone(), connections.udp)));
+        jobs.start(Job::vital("dns-tcp", name_server::serve_streams(gateway.clone(), questions.tcp)));
+        jobs.start(Job::vital("dns-udp", name_server::serve_datagrams(gateway.clone(), questions.udp)));
     }
     if let Ok(handshakes) = handshakes {
-        tasks.spawn(icmp::serve(gateway.clone()));
-        tasks.spawn(tcp::serve_held(gateway.clone(), Arc::new(handshakes)));
+        jobs.start(Job::vital("icmp", icmp::serve(gateway.clone())));
+        jobs.start(Job::vital("tcp-handshakes", tcp::serve_held(gateway.clone(), Arc::new(handshakes))));
     }
-    tasks.spawn(pair::watch(gateway.clone()));
+    jobs.start(Job::vital("pair", pair::watch(gateway.clone())));
     tokio::select! {
         () = gateway.keep(&rules) => {}
         () = service.run(&gateway, health) => {}
@@ -156,7 +156,7 @@ pub async fn run(service: Service) -> Result<(), Error> {
     // Before the tasks drop their sessions, so that the records say why these end.
     gateway.client.end_direct().await;
     gateway.client.stop().await;
-    tasks.shutdown().await;
+    jobs.shut_down().await;
     spawn_blocking(move || rules.remove()).await.map_err(io::Error::other)??;
     info!("gateway stopped");
     Ok(())

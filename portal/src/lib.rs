@@ -58,18 +58,17 @@ use selvedge_link::enrol::EnrolKind;
 use selvedge_link::places::Places;
 use selvedge_link::service::{self, Service};
 use selvedge_proto::incoming::Incoming;
+use selvedge_proto::jobs::{Job, Jobs};
 use selvedge_proto::os::portal_socket::proxied_tls;
 use selvedge_session::Client;
 use tokio::net::TcpListener;
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
-pub use config::Config;
-
 use crate::metric_names::PORTAL_LIMITS;
 use certificates::Certificates;
+pub use config::Config;
 use identity::Signer;
 use relayed::Relayed;
 use site::Site;
@@ -193,14 +192,14 @@ async fn serve(service: &Service, config: Config, from_broker: Option<Incoming>)
         config: ArcSwap::from_pointee(config),
     });
     info!(listen = %address, "portal started");
-    let mut tasks = JoinSet::new();
-    tasks.spawn(listener::serve(portal.clone(), public, proxied));
+    let jobs = Jobs::of_service(&CancellationToken::new());
+    jobs.start(Job::vital("web-listener", listener::serve(portal.clone(), public, proxied)));
     if let Some(plain) = plain {
-        tasks.spawn(to_https::serve(portal.clone(), plain));
+        jobs.start(Job::vital("http-listener", to_https::serve(portal.clone(), plain)));
     }
-    tasks.spawn(certificates::keep(portal.clone()));
-    tasks.spawn(acme::keep(portal.clone()));
-    tasks.spawn(phones::keep(portal.clone(), portal.client.portal_settings()?));
+    jobs.start(Job::restarting("certificates", portal.clone(), certificates::keep));
+    jobs.start(Job::restarting("acme", portal.clone(), acme::keep));
+    jobs.start(Job::vital("phones", phones::keep(portal.clone(), portal.client.portal_settings()?)));
     let outcome = tokio::select! {
         outcome = portal.follow() => outcome,
         () = portal.visitors.tidy() => Ok(()),
@@ -209,7 +208,7 @@ async fn serve(service: &Service, config: Config, from_broker: Option<Incoming>)
     };
     // Before the tasks drop their sessions, so that the records say why these end.
     portal.client.stop().await;
-    tasks.shutdown().await;
+    jobs.shut_down().await;
     info!("portal stopped");
     outcome
 }

@@ -21,6 +21,7 @@ pub mod http_client;
 pub mod https;
 pub mod identity;
 pub mod incoming;
+pub mod jobs;
 pub mod join;
 pub mod jwks;
 pub mod lineage;

@@ -5,8 +5,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Instant;
 
 use axum::extract::Request;
-use axum::response::IntoResponse as _;
-use base64::Engine as _;
 use parking_lot::Mutex;
 use prost::Message as _;
 use selvedge_broker_core::overload::{self, Work};

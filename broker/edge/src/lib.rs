@@ -50,33 +50,32 @@ use selvedge_proto::clock::boot_ms;
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::Anchors;
 use selvedge_proto::incoming::{Handover, Incoming};
+use selvedge_proto::jobs::Job;
 use selvedge_proto::relay::Machine;
-
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::splice::Relay;
-use names::query;
-use peers::{availability, exchange, fleet};
-use registry::{ends, owed, sessions, tickets};
-use roles::{agents, branding, posture, sightings};
-use server::{control, listener, strangers};
-use session::{checks, closed, dial, drain, lease};
-use verdict::{denials, inputs};
-
 pub use caller::countries::Countries;
 pub use caller::standing;
 pub use ground::Ground;
 pub use limits::{Limits, REFUSAL_FLOOR};
+use names::query;
 pub use peers::fleet::{Fleet, FleetScope};
 pub use peers::relay_service::RelayService;
+use peers::{availability, exchange, fleet};
 pub use registry::ends::{CONTROL_QUEUE_MAX, OPENS_IN_FLIGHT_MAX};
 pub use registry::tickets::{PARKED_HOPS_MAX, TICKETS_PER_STREAM_MAX};
+use registry::{ends, owed, sessions, tickets};
+use roles::{agents, branding, posture, sightings};
 pub use server::listener::{HANDSHAKES_MAX, PENDING_MAX, PENDING_PER_PREFIX_MAX, SHOW_TIMEOUT};
+use server::{control, listener, strangers};
 pub use server::{knock, push};
 pub use session::dial::{CONFIRM_TIMEOUT, READY_TIMEOUT};
 pub use session::enforce::Hook;
 pub use session::keeper;
+use session::{checks, closed, dial, drain, lease};
+use verdict::{denials, inputs};
 
 /// How long after the start it takes to learn what the other brokers know.
 const WARMING: Duration = Duration::from_secs(3);
@@ -265,7 +264,6 @@ impl Edge {
     ///
     /// **Errors**: if the listener fails permanently.
     pub async fn serve(self: &Arc<Self>, listener: Incoming, stop: CancellationToken) -> std::io::Result<()> {
-        self.background(&stop);
         self.handover.get_or_init(|| listener.handover());
         listener::serve(self.clone(), listener, stop).await
     }
@@ -275,18 +273,24 @@ impl Edge {
         self.handover.get().cloned()
     }
 
-    /// Starts what also runs on a broker whose edge listener is off: exchange with the other brokers, availability, the
-    /// lease.
-    pub fn background(self: &Arc<Self>, stop: &CancellationToken) {
-        tokio::spawn(stop.clone().run_until_cancelled_owned(self.clone().probe_load()));
-        tokio::spawn(stop.clone().run_until_cancelled_owned(sightings::record(self.clone())));
-        tokio::spawn(exchange::run(self.clone(), stop.clone()));
-        tokio::spawn(availability::run(self.routing.clone(), self.ground.clone(), stop.clone()));
-        tokio::spawn(push::keep_list(self.clone(), stop.clone()));
-        tokio::spawn(lease::watch(self.clone(), stop.clone()));
-        tokio::spawn(drain::follow(self.clone(), stop.clone()));
-        tokio::spawn(strangers::report(self.clone(), stop.clone()));
-        tokio::spawn(denials::report(self.clone(), stop.clone()));
+    /// The jobs that also run on a broker whose edge listener is off.
+    pub fn jobs(self: &Arc<Self>, stop: &CancellationToken) -> [Job; 9] {
+        let state = || (self.clone(), stop.clone());
+        [
+            Job::restarting("load-probe", self.clone(), Self::probe_load),
+            Job::restarting("device-sightings", self.clone(), sightings::record),
+            Job::restarting("broker-exchange", state(), |(edge, stop)| exchange::run(edge, stop)),
+            Job::restarting("connector-availability", state(), |(edge, stop)| {
+                availability::run(edge.routing.clone(), edge.ground.clone(), stop)
+            })
+            .ending_itself(),
+            Job::restarting("broker-list", state(), |(edge, stop)| push::keep_list(edge, stop)),
+            // A restart would forget for how long sessions have been without a lease.
+            Job::vital("session-lease", lease::watch(self.clone(), stop.clone())),
+            Job::restarting("drain", state(), |(edge, stop)| drain::follow(edge, stop)),
+            Job::restarting("stranger-records", state(), |(edge, stop)| strangers::report(edge, stop)).ending_itself(),
+            Job::restarting("denial-records", state(), |(edge, stop)| denials::report(edge, stop)).ending_itself(),
+        ]
     }
 
     /// The admission control of this broker, which all its listeners share.

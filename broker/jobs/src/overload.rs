@@ -11,6 +11,7 @@ use selvedge_broker_core::overload::{Caller, Work};
 use selvedge_domain::State;
 use selvedge_domain::policy::Principal;
 use selvedge_domain::rows::{Directory, Login, Token};
+use selvedge_proto::jobs;
 use tokio_util::sync::CancellationToken;
 
 use crate::JobsContext;
@@ -26,7 +27,7 @@ const CALM_TICKS: u32 = 15;
 /// Records what this broker sheds, until `stop`.
 pub async fn record_overload(context: Arc<JobsContext>, stop: CancellationToken) {
     loop {
-        let is_last = stop.run_until_cancelled(tokio::time::sleep(TICK)).await.is_none();
+        let is_last = stop.run_until_cancelled(jobs::pause(TICK)).await.is_none();
         let due = context.shed.lock().tick(context.limits.overload.shed_totals(), context.cluster.now_ms(), is_last);
         if let Some(mut record) = due {
             let state = context.cluster.state();

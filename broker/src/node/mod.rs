@@ -2,6 +2,7 @@
 
 mod authorities;
 mod home;
+mod jobs;
 mod listeners;
 pub mod local;
 mod portal;
@@ -13,17 +14,17 @@ mod skew;
 mod tests;
 
 use std::convert::Infallible;
-
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use metrics_exporter_prometheus::PrometheusHandle;
-use selvedge_cluster::{Blocking, Clock, Cluster, LogLimits, Options, Preset, SystemClock, Tls};
+use selvedge_cluster::{Blocking, Clock, Cluster, LogLimits, Options, SystemClock, Tls};
 use selvedge_domain::command::PutBroker;
 use selvedge_domain::limits::LEASE_MS_MAX;
 use selvedge_domain::rows::BrokerRole;
 use selvedge_domain::{Asker, Body};
+use selvedge_proto::jobs::{Job, Jobs};
 use selvedge_proto::tls::{self, Identity, NotBefore, Renewable, TimeSource};
 use selvedge_storage::DataDir;
 use selvedge_storage::audit::{Journal, StreamId};
@@ -32,8 +33,8 @@ use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::audit::copies::{self, Copies, CopiesService};
-use crate::audit::{Exporter, Log, Orphans, Sealer, retention, witness};
+use crate::audit::copies::{Copies, CopiesService};
+use crate::audit::{Exporter, Log, Orphans, Sealer, witness};
 use crate::config::Valid;
 use crate::decision::Decider;
 use crate::edge::{self, Edge};
@@ -41,7 +42,7 @@ use crate::issuer::Issuer;
 use crate::oidc::Providers;
 use crate::ops::{Configured, Ops, Reload};
 use crate::routing::Routing;
-use crate::secrets::{self, SealingKey, Secrets};
+use crate::secrets::{SealingKey, Secrets};
 use crate::splice::{RELAY_PIPES_MAX, Relay};
 use crate::web::{self, login};
 use authorities::Follower;
@@ -61,8 +62,6 @@ pub use selvedge_cluster::{SnapshotHead, save_at_rest};
 const START_STEP: Duration = Duration::from_secs(5);
 /// Pause between attempts to register with a leader.
 const REGISTER_RETRY: Duration = Duration::from_millis(500);
-/// How often logins are confirmed with the preset `test`.
-const TEST_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout for stopping everything.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -172,8 +171,7 @@ pub struct Broker {
     reload: Arc<Reload>,
     /// The owner's token, and where it is stored until it has been shown.
     unseen: Option<(String, Home, Valid)>,
-    stop: CancellationToken,
-    tasks: TaskTracker,
+    runner: Jobs,
     drain_on_stop: Duration,
     /// Keeps the edge's TLS configuration replaceable.
     _edge_tls: watch::Sender<Arc<rustls::ServerConfig>>,
@@ -241,12 +239,9 @@ impl Broker {
             authorities::set_unless_older(&anchors, &history)?;
         }
         let time = ClusterTime { cluster: Arc::default(), clock: clock.clone() };
-        let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
+        let stop = CancellationToken::new();
         let end_with_this = stop.clone().drop_guard();
         let listeners = Listeners::bind(&config, &home.roles)?;
-        if let Some(port) = listeners.shared {
-            tasks.spawn(stop.clone().run_until_cancelled_owned(port.serve()));
-        }
         let (path, stream) = (dir.audit_path(), StreamId { broker: dir.node_id(), boot: dir.boot() });
         // Opening reads, and may write, much of the last stream.
         let open = move || Journal::open(&path, stream, selvedge_storage::audit::Options::default());
@@ -291,6 +286,10 @@ impl Broker {
         })
         .await?;
         let _ = time.cluster.set(cluster.clone());
+        let runner = cluster.jobs().group(&stop, &TaskTracker::new());
+        if let Some(port) = listeners.shared {
+            runner.start(Job::vital("shared-listener", port.serve()));
+        }
         let follower = Arc::new(Follower {
             cluster: cluster.clone(),
             anchors: anchors.clone(),
@@ -301,7 +300,7 @@ impl Broker {
         });
         // Before anything is signed or served: the state may be ahead of the files.
         follower.catch_up().await;
-        tasks.spawn(stop.clone().run_until_cancelled_owned(follower.run()));
+        runner.start(Job::restarting("ca-history", follower, Follower::run));
         let pinned = Renewable::new(crate::issuer::pinned(&own.now(), &anchors)?);
         let renewal = Renewal {
             cluster: cluster.clone(),
@@ -314,7 +313,7 @@ impl Broker {
             time: time.source(),
         };
         // Before this broker registers: the others may no longer accept its certificate.
-        tasks.spawn(renewal.run(stop.clone()));
+        runner.start(Job::restarting("certificate-renewal", renewal, Renewal::run));
         let local = local::Server {
             cluster: cluster.clone(),
             anchors: anchors.clone(),
@@ -323,8 +322,8 @@ impl Broker {
             hook: admin_hook.clone(),
             own: own.clone(),
         };
-        tasks.spawn(stop.clone().run_until_cancelled_owned(local.run(config.data_dir.clone())));
-        tasks.spawn(stop.clone().run_until_cancelled_owned(skew::watch(cluster.clone(), config.name.clone())));
+        let state = (local, config.data_dir.clone());
+        runner.start(Job::restarting("local-socket", state, |(local, data_dir)| local.run(data_dir)));
         let decider = Decider::new();
         let routing = Routing::new(cluster.node());
         let edge_tls = tls::edge_server(&own, &anchors, vec![tls::CONTROL_ALPN.to_vec()], &time.source())?;
@@ -353,22 +352,20 @@ impl Broker {
             public_url: config.login_url(),
         });
         hook.set(edge.clone());
+        for job in edge.jobs(&stop) {
+            runner.start(job);
+        }
         if home.roles.contains(&BrokerRole::Edge) {
-            tokio::spawn(edge.clone().enable_checkpoints(config.node_dir(), stop.clone()));
+            let state = (edge.clone(), config.node_dir(), stop.clone());
+            runner.start(Job::restarting("checkpoints", state, |(edge, dir, stop)| edge.enable_checkpoints(dir, stop)));
             let (edge, stop) = (edge.clone(), stop.clone());
-            tasks.spawn(async move {
-                if let Err(error) = edge.serve(listeners.edge, stop).await {
-                    tracing::error!(%error, "the edge listener failed");
-                }
-            });
-        } else {
-            edge.background(&stop);
+            let serve = async move { edge.serve(listeners.edge, stop).await };
+            runner.start(Job::vital("edge-listener", serve).ending_itself());
         }
         let certificates = match home.roles.contains(&BrokerRole::Web) {
             true => Some(web_certificates(&config, issuer.clone(), &pinned, &time)?),
             false => None,
         };
-        tasks.spawn(secrets::keep(secrets.clone(), cluster.clone(), stop.clone()));
 
         let lost_after = Duration::from_secs(config.lost_after_s.into());
         let exporter = Exporter::new(
@@ -379,14 +376,11 @@ impl Broker {
             Some(Orphans { copies, routing: routing.clone(), lost_after }),
             config.name.clone(),
         );
-        tasks.spawn(exporter.clone().run(stop.clone()));
-        tasks.spawn(exporter.clone().run_for_others(stop.clone()));
-        tasks.spawn(copies::run(cluster.clone(), log.clone(), routing.clone(), stop.clone()));
         let context = web::Context::new(web::Parts {
             cluster: cluster.clone(),
             decider,
             edge: Some(edge.clone()),
-            routing: Some(routing),
+            routing: Some(routing.clone()),
             audit: log.clone(),
             issuer: issuer.clone(),
             anchors: anchors.clone(),
@@ -413,41 +407,24 @@ impl Broker {
                 admin_from: config.web.admin_from.clone(),
             },
         });
-        tasks.spawn(stop.clone().run_until_cancelled_owned(listeners.portal.follow(config.clone(), context.clone())));
+        let state = (listeners.portal, config.clone(), context.clone());
+        runner.start(Job::restarting("built-in-portal", state, |(portal, config, context)| {
+            portal.follow(config, context)
+        }));
         let admin_api = home.roles.contains(&BrokerRole::Web).then(|| web::admin_api(context.clone()));
         let _ = admin_hook.set((context.clone(), admin_api));
-        let is_test = matches!(config.preset, Preset::Test | Preset::TestSlow);
-        let alerts = web::alerts::watch(context.jobs.clone(), config.node_dir(), is_test);
-        tasks.spawn(stop.clone().run_until_cancelled_owned(alerts));
-        tasks.spawn(stop.clone().run_until_cancelled_owned(web::ca::drive(context.jobs.clone())));
-        tasks.spawn(stop.clone().run_until_cancelled_owned(web::updates::drive(context.jobs.clone())));
-        tasks.spawn(stop.clone().run_until_cancelled_owned(web::alerts::record_availability(context.jobs.clone())));
         if home.roles.contains(&BrokerRole::Web) {
-            let interval = if is_test { TEST_CHECK_INTERVAL } else { login::CHECK_INTERVAL };
-            let source = config.backup_source(&sources.file, &loaded.shown);
-            tasks.spawn(web::backup::schedule(context.jobs.clone(), source, stop.clone()));
-            tasks.spawn(login::recheck(context.identity.clone(), interval, stop.clone()));
-            tasks.spawn(stop.clone().run_until_cancelled_owned(web::mirror_releases(context.jobs.clone())));
-            tasks.spawn(stop.clone().run_until_cancelled_owned(context.clone().announce_packages()));
+            web::backup::enable(&context.jobs, config.backup_source(&sources.file, &loaded.shown));
         }
+        jobs::start(&runner, &context, routing, &config, &home.roles, &stop);
         let reload =
             Arc::new(Reload::new(sources, set_log, loaded.shown, edge.clone(), log.clone(), certificates.clone()));
-        tasks.spawn(context.totals.clone().run(cluster.clone(), config.name.clone(), stop.clone()));
-        tasks.spawn(web::notify::run(context.jobs.clone(), stop.clone()));
-        tasks.spawn(web::record_overload(context.jobs.clone(), stop.clone()));
-        let updater = web::update_broker(context.jobs.clone(), config.data_dir.clone());
-        tasks.spawn(stop.clone().run_until_cancelled_owned(updater));
         let serve =
             |certificates| web::Web::serve(context, selvedge_broker_console::console(), listeners.web, certificates);
         let web = certificates.map(serve);
-        tasks.spawn(log.clone().catch_up(stop.clone()));
-        tasks.spawn(retention::run(cluster.clone(), log.clone(), stop.clone()));
-        let (ops, ops_stop) = (Ops::new(cluster.clone(), log.clone(), metrics, reload.clone()), stop.clone());
-        tasks.spawn(async move {
-            if let Err(error) = ops.serve(listeners.ops, ops_stop).await {
-                tracing::error!(%error, "the ops listener failed");
-            }
-        });
+        let ops = Ops::new(cluster.clone(), log.clone(), metrics, reload.clone());
+        runner.start(Job::restarting("metrics", ops.clone(), Ops::keep_metrics));
+        runner.start(Job::vital("ops-listener", ops.serve(listeners.ops, stop.clone())).ending_itself());
 
         // The listeners answer from now on, if only that nothing is available yet.
         let owner_token = initialise(&cluster, &config, &mut home).await?;
@@ -456,22 +433,12 @@ impl Broker {
             fatal = cluster.fatal() => return Err(fatal.into()),
         }
         not_before.judge();
-        tasks.spawn(stop.clone().run_until_cancelled_owned(witness::run(cluster.clone(), log)));
-        let stop = end_with_this.disarm();
+        let state = (cluster.clone(), log);
+        runner.start(Job::restarting("change-witness", state, |(cluster, log)| witness::run(cluster, log)));
+        end_with_this.disarm();
         let drain_on_stop = Duration::from_secs(config.drain_on_stop_s.into());
         let unseen = owner_token.map(|token| (token, home, config));
-        Ok(Self {
-            cluster,
-            edge,
-            web,
-            reload,
-            unseen,
-            stop,
-            tasks,
-            drain_on_stop,
-            _edge_tls: edge_tls,
-            _raft: raft_end,
-        })
+        Ok(Self { cluster, edge, web, reload, unseen, runner, drain_on_stop, _edge_tls: edge_tls, _raft: raft_end })
     }
 
     /// Shows the first owner's token, if this broker created the cluster and the token has not been shown yet. It is
@@ -536,9 +503,7 @@ impl Broker {
                 web.stop().await;
             }
             self.cluster.shutdown().await;
-            self.stop.cancel();
-            self.tasks.close();
-            self.tasks.wait().await;
+            self.runner.shut_down().await;
         };
         if tokio::time::timeout(STOP_TIMEOUT, work).await.is_err() {
             tracing::warn!("some components did not stop in time");

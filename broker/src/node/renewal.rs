@@ -18,11 +18,10 @@ use selvedge_cluster::{Cluster, ProposeError};
 use selvedge_domain::command::{CertificateIssued, Subject};
 use selvedge_domain::rows::{Broker, BrokerRole, Certificate};
 use selvedge_domain::{Asker, Body, RejectedCode, State};
-use selvedge_proto::https;
 use selvedge_proto::identity::{self, Anchors, Kind, Standing};
 use selvedge_proto::renewal::{self, Renewed};
 use selvedge_proto::tls::{self, Identity, Renewable, TimeSource};
-use tokio_util::sync::CancellationToken;
+use selvedge_proto::{https, jobs};
 
 use crate::issuer::{self, Issuer};
 
@@ -54,6 +53,7 @@ enum Error {
 }
 
 /// Renews one broker's certificate.
+#[derive(Clone)]
 pub(super) struct Renewal {
     pub cluster: Cluster,
     pub issuer: Option<Arc<Issuer>>,
@@ -70,8 +70,8 @@ pub(super) struct Renewal {
 }
 
 impl Renewal {
-    /// Keeps the certificate valid until `stop`.
-    pub async fn run(self, stop: CancellationToken) {
+    /// Keeps the certificate valid. Never returns.
+    pub async fn run(self) {
         describe_gauge!(CERTIFICATE_LEFT_SECONDS, "seconds until this broker's certificate expires");
         describe_counter!(CERTIFICATE_RENEWALS_TOTAL, "renewals of this broker's certificate, by outcome");
         let mut changes = self.anchors.changes();
@@ -85,8 +85,7 @@ impl Renewal {
                 }
             };
             tokio::select! {
-                () = stop.cancelled() => return,
-                () = tokio::time::sleep(wait) => {}
+                () = jobs::pause(wait) => {}
                 Ok(()) = changes.changed() => {}
                 () = self.signing_keys_received(), if lacked_keys => {}
             }

@@ -14,10 +14,10 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use selvedge_cluster::Cluster;
+use selvedge_proto::jobs;
 use tokio_util::sync::CancellationToken;
 
 use crate::audit::Log;
-
 pub use reload::{Change, Configured, Reload, Reloaded, SetLog};
 
 /// How often samples are aggregated, whether or not anybody reads the metrics: until then every sample is kept.
@@ -47,18 +47,17 @@ impl Ops {
         Self { cluster, audit, metrics, reload }
     }
 
+    /// Measures the process, and aggregates the samples of histograms.
+    pub async fn keep_metrics(self) -> Result<(), tokio::task::JoinError> {
+        loop {
+            self.metrics.run_upkeep();
+            tokio::task::spawn_blocking(crate::metrics::measure).await?;
+            jobs::pause(UPKEEP_EVERY).await;
+        }
+    }
+
     /// Serves until `stop`.
     pub async fn serve(self, listener: tokio::net::TcpListener, stop: CancellationToken) -> std::io::Result<()> {
-        let metrics_kept = self.metrics.clone();
-        let upkeep = async move {
-            loop {
-                // A panic has already been reported; only this measurement is missing.
-                let _ = tokio::task::spawn_blocking(crate::metrics::measure).await;
-                tokio::time::sleep(UPKEEP_EVERY).await;
-                metrics_kept.run_upkeep();
-            }
-        };
-        tokio::spawn(stop.clone().run_until_cancelled_owned(upkeep));
         let router = Router::new()
             .route("/livez", get(|| async { "ok\n" }))
             .route("/readyz", get(ready))
@@ -95,6 +94,7 @@ async fn ready(State(ops): State<Arc<Ops>>) -> (StatusCode, &'static str) {
 }
 
 async fn metrics(State(ops): State<Arc<Ops>>) -> impl IntoResponse {
+    ops.cluster.jobs().update_metrics();
     ([(header::CONTENT_TYPE, TEXT_FORMAT)], ops.metrics.render())
 }
 

@@ -39,6 +39,7 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use parking_lot::Mutex;
 use selvedge_link::worker::on_worker;
 use selvedge_proto::cause;
+use selvedge_proto::jobs::{self, Job};
 use selvedge_session::ip::fragments::Reassembly;
 use selvedge_session::ip::packet::{self, Packet, Protocol};
 use selvedge_session::ip::stack;
@@ -49,20 +50,19 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use tracing::debug;
 use tun_rs::AsyncDevice;
 
-pub use asking::Running;
-pub(crate) use asking::ThroughSocket;
-pub use operator::entrust;
-pub use trusted::Trusted;
-
 use crate::account::Account;
 use crate::dns::Question;
 use crate::os::ThisMachine;
 use crate::{Client, Error, Profile, Report};
+pub use asking::Running;
+pub(crate) use asking::ThroughSocket;
 use machine::{Machine as _, Network};
+pub use operator::entrust;
 use peers::Peers;
 use pool::{PROBE, Pool};
 pub use selvedge_session::Setup;
 pub use selvedge_session::dns::parse_pool;
+pub use trusted::Trusted;
 
 /// Largest packet. No packet leaves the machine, so large ones cost nothing and carry more.
 const MTU: u16 = ThisMachine::MTU;
@@ -145,8 +145,8 @@ pub(crate) async fn up(
     let (is_service, report): (_, Reporter) = (cluster.is_some(), Arc::new(report));
     let host = Arc::new(control::Host::new(account.clone(), cluster));
     let listener = control::listen(&options.profile, &report).await?;
-    let _control =
-        listener.map(|listener| AbortOnDropHandle::new(tokio::spawn(control::serve(host.clone(), listener))));
+    let serve = |listener| jobs::start(Job::vital("control-socket", control::serve(host.clone(), listener)));
+    let _control = listener.map(serve).map(AbortOnDropHandle::new);
     let front = async |client: &Client, stop: CancellationToken| loop {
         let outcome = set_up(client, &host, options.clone(), stop.clone(), report.clone()).await;
         host.shared.store(None);

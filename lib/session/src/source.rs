@@ -17,6 +17,7 @@ use selvedge_proto::control::{
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::hello::Ticket;
 use selvedge_proto::identity::Kind;
+use selvedge_proto::jobs::{self, Job};
 use selvedge_proto::outbound::Way;
 use selvedge_types::Backoff;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -220,10 +221,12 @@ impl Own {
         if matches!(own.end.spiffe.kind(), Kind::Client | Kind::Workload)
             && let Some(socket) = Socket::bind(own.end.dir())
         {
-            own.tasks.lock().push(tokio::spawn(local::serve(own.clone(), socket, own.running.clone())));
+            let serve = local::serve(own.clone(), socket, own.running.clone());
+            own.tasks.lock().push(jobs::start(Job::vital("local-socket", serve).ending_itself()));
         }
         if own.end.spiffe.kind() == Kind::Client {
-            tokio::spawn(posture::report(Arc::downgrade(&own), own.running.clone()));
+            let state = (Arc::downgrade(&own), own.running.clone());
+            jobs::start(Job::restarting("posture-reports", state, |(own, stop)| posture::report(own, stop)));
         }
         own
     }
@@ -249,7 +252,7 @@ impl Own {
         });
         let is_gateway = own.end.spiffe.kind() == Kind::Gateway;
         let hearing = Arc::downgrade(&own);
-        tokio::spawn(async move {
+        jobs::start(Job::vital("broker-events", async move {
             while let Some((link, event)) = happened.recv().await {
                 let Some(own) = hearing.upgrade() else { continue };
                 if let Event::Spare(spare) = event {
@@ -264,7 +267,7 @@ impl Own {
                     own.endings.put(u128::from_be_bytes(session), reason);
                 }
             }
-        });
+        }));
         own
     }
 

@@ -19,9 +19,11 @@ use gotatun::x25519::StaticSecret;
 use metrics::Counter;
 use parking_lot::Mutex;
 use selvedge_link::places::{Place, Places, subscriber};
+use selvedge_proto::jobs::{self, Job};
 use tokio::sync::Notify;
-use tokio::task::{JoinSet, yield_now};
+use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
 use super::handshakes::{Handshakes, Initiation};
@@ -97,9 +99,11 @@ impl<B: Backend> Server<B> {
     /// Serves until the future is dropped, which closes every tunnel.
     pub(super) async fn run(self: Arc<Self>) -> Infallible {
         let _close = self.interface.closed.clone().drop_guard();
-        let mut tasks = JoinSet::new();
-        tasks.spawn(self.clone().read());
-        tasks.spawn(self.clone().verify_handshakes());
+        let _jobs = [
+            Job::restarting("phone-packets", self.clone(), Self::read),
+            Job::restarting("phone-handshakes", self.clone(), Self::verify_handshakes),
+        ]
+        .map(|job| AbortOnDropHandle::new(jobs::start(job)));
         loop {
             sleep(TIMER_INTERVAL).await;
             let tunnels: Vec<_> = self.tunnels.lock().values().cloned().collect();

@@ -38,9 +38,10 @@ use selvedge_domain::rows::{Cluster as ClusterRow, Receiver};
 use selvedge_domain::spec::{self, Protocol};
 use selvedge_domain::state::Table;
 use selvedge_domain::{Id, State};
+use selvedge_proto::jobs::{self, Job};
 use selvedge_storage::audit::StreamId;
 use selvedge_types::Backoff;
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use zeroize::Zeroizing;
 
 use super::encode::{Encoder, Message};
@@ -168,23 +169,19 @@ impl Exporter {
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
         let exporter = self;
         let mut states = exporter.cluster.subscribe();
-        let mut running: BTreeMap<Id, (Wanted, CancellationToken)> = BTreeMap::new();
+        let mut running: BTreeMap<Id, (Wanted, DropGuard)> = BTreeMap::new();
         let mut look = tokio::time::interval(BACKLOG_INTERVAL);
         loop {
             let wanted = Wanted::all(&states.borrow_and_update());
-            running.retain(|id, (one, token)| {
-                let keep = wanted.get(id) == Some(one);
-                if !keep {
-                    token.cancel();
-                }
-                keep
-            });
+            running.retain(|id, (one, _)| wanted.get(id) == Some(one));
             exporter.deliveries.keep(|id| wanted.contains_key(id));
             for (id, one) in wanted {
                 running.entry(id).or_insert_with(|| {
                     let token = stop.child_token();
-                    tokio::spawn(exporter.clone().deliver(one.receiver.clone(), token.clone()));
-                    (one, token)
+                    let state = (exporter.clone(), one.receiver.clone(), token.clone());
+                    let deliver = |(exporter, receiver, token): (Arc<Self>, _, _)| exporter.deliver(receiver, token);
+                    jobs::start(Job::restarting("audit-delivery", state, deliver).ending_itself());
+                    (one, token.drop_guard())
                 });
             }
             tokio::select! {

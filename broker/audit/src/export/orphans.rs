@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use selvedge_broker_core::routing::Routing;
 use selvedge_domain::State;
 use selvedge_domain::rows::{Broker, Receiver};
+use selvedge_proto::jobs::{self, Job};
 use selvedge_storage::audit::StreamId;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::{Delivery, Error, Exporter, Gap, cursor};
 use crate::copies::{Copies, held};
@@ -38,13 +39,14 @@ impl Exporter {
     pub async fn run_for_others(self: Arc<Self>, stop: CancellationToken) {
         let Some(orphans) = &self.orphans else { return };
         let mut heard: BTreeMap<u64, Instant> = BTreeMap::new();
-        let busy = Arc::<Mutex<BTreeSet<u64>>>::default();
+        let mut busy: BTreeMap<u64, AbortOnDropHandle<()>> = BTreeMap::new();
         let mut tick = tokio::time::interval(INTERVAL.min(orphans.lost_after));
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
                 _ = tick.tick() => {}
             }
+            jobs::next_round_in(INTERVAL);
             let state = self.cluster.state();
             let receivers: Vec<Receiver> = state.rows().collect();
             let mut lost = BTreeSet::new();
@@ -64,14 +66,11 @@ impl Exporter {
             if !self.cluster.lease().open() {
                 continue;
             }
+            busy.retain(|_, delivery| !delivery.is_finished());
             for broker in lost {
-                if !busy.lock().insert(broker) {
-                    continue;
-                }
-                let (exporter, busy, stop) = (self.clone(), busy.clone(), stop.clone());
-                tokio::spawn(async move {
-                    stop.run_until_cancelled(exporter.deliver_for(broker)).await;
-                    busy.lock().remove(&broker);
+                busy.entry(broker).or_insert_with(|| {
+                    let deliver = move |exporter: Arc<Self>| async move { exporter.deliver_for(broker).await };
+                    AbortOnDropHandle::new(jobs::start(Job::restarting("audit-takeover", self.clone(), deliver)))
                 });
             }
         }

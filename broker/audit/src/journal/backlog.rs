@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use selvedge_proto::jobs;
 use selvedge_storage::audit::Ticket;
 use tokio_util::sync::CancellationToken;
 
@@ -70,7 +71,7 @@ impl Log {
     pub async fn catch_up(self, stop: CancellationToken) {
         let mut written = None;
         loop {
-            let is_last = stop.run_until_cancelled(tokio::time::sleep(INTERVAL)).await.is_none();
+            let is_last = stop.run_until_cancelled(jobs::pause(INTERVAL)).await.is_none();
             while self.close_gap().await && self.write_waiting().await && is_last {}
             let notes = self.notes();
             if written.as_ref() != Some(&notes) {

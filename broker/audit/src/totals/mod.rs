@@ -17,15 +17,15 @@ use parking_lot::Mutex;
 use selvedge_api::activity::Mark;
 use selvedge_broker_core::background;
 use selvedge_cluster::Cluster;
+use selvedge_proto::jobs;
 use selvedge_storage::Error;
 use selvedge_storage::audit::{Reader, StreamId, streams};
 use tokio_util::sync::CancellationToken;
 
+use crate::Log;
 pub use counts::Counts;
 pub use store::{Progress, Store};
 pub use tally::{CLUSTER, Tally, application};
-
-use crate::Log;
 
 /// Their directory, next to the journal.
 pub const DIR: &str = "audit-totals";
@@ -72,11 +72,12 @@ impl Totals {
         let count = async {
             let mut pause = COUNT_INTERVAL;
             loop {
-                tokio::time::sleep(pause).await;
+                jobs::pause(pause).await;
                 marks.extend(outages.new_in(&cluster.state()));
                 let (totals, marks) = (self.clone(), std::mem::take(&mut marks));
                 let counted = background::handle().spawn_blocking(move || totals.count(marks)).await;
-                pause = if matches!(counted, Ok(Ok((_, false)))) { ROUND } else { COUNT_INTERVAL };
+                let counted = counted.expect("counting has panicked");
+                pause = if matches!(counted, Ok((_, false))) { ROUND } else { COUNT_INTERVAL };
             }
         };
         let expire = async {

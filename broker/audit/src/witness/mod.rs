@@ -18,6 +18,7 @@ use selvedge_cluster::{Cluster, Error, Frame};
 use selvedge_domain::Id;
 use selvedge_domain::event::{Envelope, Event};
 use selvedge_domain::rows::Broker;
+use selvedge_proto::jobs;
 use selvedge_proto::relay::copies_client::CopiesClient;
 use selvedge_proto::relay::{RecordedReply, RecordedRequest};
 use tokio::time::Instant;
@@ -43,12 +44,12 @@ const OBJECTS_MAX: usize = 10_000;
 
 /// Writes the records that earlier boots owe, then follows the log without end. Call this once this boot is registered
 /// in the cluster's log.
-pub async fn run(cluster: Cluster, log: Log) {
+pub async fn run(cluster: Cluster, log: Log) -> Result<(), tokio::task::JoinError> {
     let (started, started_ms) = (cluster.state().position(), cluster.now_ms());
     let noted = log.shared.changes.lock().checked.filter(|checked| checked.upto.epoch == started.epoch);
     let noted = noted.filter(|checked| checked.upto <= started);
     let (reading, back_to_ms) = (log.clone(), noted.map_or(u64::MAX, |checked| checked.time_ms));
-    let Ok(mut left) = tokio::task::spawn_blocking(move || Left::read(&reading, back_to_ms)).await else { return };
+    let mut left = tokio::task::spawn_blocking(move || Left::read(&reading, back_to_ms)).await?;
     left.record_sessions(&log);
     left.recorded.into_iter().for_each(|position| log.shared.changes.lock().written(position));
     // Without notes, this broker answers for its own earlier changes only.
@@ -72,7 +73,7 @@ pub async fn run(cluster: Cluster, log: Log) {
         }
         witness.settle().await;
         witness.advance();
-        tokio::time::sleep(INTERVAL).await;
+        jobs::pause(INTERVAL).await;
     }
 }
 

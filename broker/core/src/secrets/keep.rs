@@ -7,6 +7,7 @@ use selvedge_cluster::Cluster;
 use selvedge_domain::command::{Body, PutSealingKey, Reseal, ResealSecrets, ShareSecretKey};
 use selvedge_domain::rows::{Broker, KeyShare, PhoneAccess, Secret, SecretKey, SecretScope};
 use selvedge_domain::{Asker, State};
+use selvedge_proto::jobs;
 use tokio_util::sync::CancellationToken;
 
 use super::{Error, Field, KEYS_MISSING, Secrets};
@@ -27,7 +28,7 @@ pub async fn keep(secrets: Arc<Secrets>, cluster: Cluster, stop: CancellationTok
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(LOOK_INTERVAL) => {}
+            () = jobs::pause(LOOK_INTERVAL) => {}
         }
         let state = cluster.state();
         metrics::gauge!(KEYS_MISSING).set(secrets.missing(&state) as f64);

@@ -8,6 +8,7 @@ use selvedge_broker_core::background;
 use selvedge_domain::Id;
 use selvedge_domain::rows::Broker;
 use selvedge_proto::identity::Kind;
+use selvedge_proto::jobs;
 use selvedge_proto::relay::SoftState;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -46,6 +47,7 @@ pub(crate) async fn run(edge: Arc<Edge>, stop: CancellationToken) {
             () = stop.cancelled() => return,
             _ = ticks.tick() => {}
         }
+        jobs::next_round_in(EXCHANGE_INTERVAL);
         edge.say_own();
         let rest = pings::rest(Kind::Client, edge.ends.len(), edge.limits().pings_per_second);
         metrics::control_rest(rest);

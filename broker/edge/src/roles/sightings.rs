@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use selvedge_domain::command::RecordSightings;
 use selvedge_domain::rows::Sighting;
 use selvedge_domain::{Body, Id, State};
+use selvedge_proto::jobs;
 
 use crate::Edge;
 
@@ -65,7 +66,7 @@ impl Presence {
 /// Proposes the batches. A failed one is dropped: devices that stay connected are noted again.
 pub(crate) async fn record(edge: Arc<Edge>) {
     loop {
-        tokio::time::sleep(BATCH_INTERVAL).await;
+        jobs::pause(BATCH_INTERVAL).await;
         let sightings = edge.sightings.next_batch(&edge.ground.state());
         if !sightings.is_empty()
             && let Err(error) = edge.ground.propose(Body::RecordSightings(RecordSightings { sightings })).await

@@ -14,10 +14,10 @@ use parking_lot::Mutex;
 use selvedge_broker_core::overload::Work;
 use selvedge_proto::control::control_server::ControlServer;
 use selvedge_proto::hello::{self, Hello, Kind};
-use selvedge_proto::identity;
 use selvedge_proto::incoming::Incoming;
+use selvedge_proto::jobs::{self, Job};
 use selvedge_proto::places::{Place, Places, prefix};
-use selvedge_proto::tls;
+use selvedge_proto::{identity, tls};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_rustls::TlsAcceptor;
@@ -30,8 +30,7 @@ use super::stream::{Attached, EdgeStream, Replayed};
 use crate::caller::standing::{self, Unfit};
 use crate::limits::{HELLO_TIMEOUT, OPEN_TIMEOUT};
 use crate::registry::tickets::{Claim, Hop};
-use crate::splice;
-use crate::{Edge, metrics};
+use crate::{Edge, metrics, splice};
 
 /// Timeout for presenting a knock or a ticket.
 pub const SHOW_TIMEOUT: Duration = Duration::from_secs(3);
@@ -68,7 +67,7 @@ pub(crate) async fn serve(edge: Arc<Edge>, listener: Incoming, stop: Cancellatio
         .http2_max_header_list_size(HTTP2_HEADER_BYTES_MAX)
         .add_service(service)
         .serve_with_incoming_shutdown(ReceiverStream::new(connections), stop.clone().cancelled_owned());
-    let accepting = tokio::spawn(accept(edge, listener, accepted, stop));
+    let accepting = jobs::start(Job::vital("edge-accept", accept(edge, listener, accepted, stop)));
     let served = server.await.map_err(io::Error::other);
     accepting.abort();
     served

@@ -15,6 +15,7 @@ use selvedge_domain::command::{ConfirmLogins, ConfirmedLogin, GithubMember, LogO
 use selvedge_domain::rows::{Broker, Directory, Login, SecretScope, User};
 use selvedge_domain::state::Table;
 use selvedge_domain::{Asker, Body, Id, State, sha256, spec};
+use selvedge_proto::jobs;
 use tokio_util::sync::CancellationToken;
 
 use super::client_secret;
@@ -59,6 +60,7 @@ pub async fn keep(context: Arc<IdentityContext>, interval: Duration, stop: Cance
             () = stop.cancelled() => break,
             Some(directory) = rounds.next() => drop(under_way.remove(&directory)),
             _ = ticks.tick() => {
+                jobs::next_round_in(every);
                 let due = due(&context, interval).into_iter().filter(|(directory, _)| under_way.insert(*directory));
                 rounds.extend(due.map(|(directory, logins)| round(&context, interval, &pauses, directory, logins, &stop)));
             }

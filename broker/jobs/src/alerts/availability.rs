@@ -8,6 +8,8 @@ use selvedge_api::record::{AvailabilityChange, Record};
 use selvedge_broker_core::background;
 use selvedge_domain::rows::{EnrolKind, Segment};
 use selvedge_domain::{Id, State};
+use selvedge_proto::jobs;
+use tokio::task::JoinError;
 
 use super::ledger::Ledger;
 use super::tracker::{Alert, Change, Observation, Thresholds, Tracker};
@@ -21,34 +23,36 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Ignores restarts, but not flapping: a SIEM wants every outage.
 const THRESHOLDS: Thresholds = Thresholds { raise_checks: 3, resolve_checks: 2, resolve_checks_max: 2 };
 
-/// Every broker updates its gauge, and the leader writes the `availability.change` records. Never returns.
-pub async fn record_availability(context: Arc<JobsContext>) {
+/// Updates this broker's gauge.
+pub async fn measure_availability(context: Arc<JobsContext>) -> Result<(), JoinError> {
     metrics::describe_gauge!(UNAVAILABLE, "objects that are down, by kind; 0 on a broker without a lease");
     set_gauge(&Outages::default());
-    let mut leading = None;
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
-        let outages = find(context.clone()).await;
-        set_gauge(outages.as_ref().unwrap_or(&Outages::default()));
-        if !context.cluster.leads() || !context.cluster.state().has_version_4() {
-            leading = None;
-        } else if let Some(outages) = outages {
-            let (tracker, ledger) = leading.get_or_insert_with(|| (Tracker::new(THRESHOLDS), Ledger::replicated(None)));
-            tracker.observe(observation(outages), context.cluster.now_ms());
-            let changes = tracker.changes(ledger.reported(&context.cluster).await);
-            let written = write(&context, changes).await;
-            ledger.record(&context.cluster, written).await;
-        }
+        jobs::pause(CHECK_INTERVAL).await;
+        set_gauge(&find(context.clone()).await?.unwrap_or_default());
+    }
+}
+
+/// Writes the `availability.change` records. Only for the leader.
+pub async fn record_availability(context: Arc<JobsContext>) -> Result<(), JoinError> {
+    let mut tracker = Tracker::new(THRESHOLDS);
+    let mut ledger = Ledger::replicated(None);
+    loop {
+        jobs::pause(CHECK_INTERVAL).await;
+        let Some(outages) = find(context.clone()).await? else { continue };
+        tracker.observe(observation(outages), context.cluster.now_ms());
+        let changes = tracker.changes(ledger.reported(&context.cluster).await);
+        let written = write(&context, changes).await;
+        ledger.record(&context.cluster, written).await;
     }
 }
 
 /// None if this broker cannot tell.
-async fn find(context: Arc<JobsContext>) -> Option<Outages> {
+async fn find(context: Arc<JobsContext>) -> Result<Option<Outages>, JoinError> {
     if !context.cluster.lease().open() {
-        return None;
+        return Ok(None);
     }
-    let found = background::scan(move || Outages::find(&context, &context.cluster.state())).await;
-    found.inspect_err(|error| tracing::error!(%error, "the availability check failed")).ok()
+    background::scan(move || Some(Outages::find(&context, &context.cluster.state()))).await
 }
 
 fn set_gauge(outages: &Outages) {

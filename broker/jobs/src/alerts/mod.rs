@@ -20,10 +20,12 @@ use std::time::Duration;
 
 use selvedge_broker_context::ANSWER_TIMEOUT;
 use selvedge_domain::state::Table;
+use selvedge_proto::jobs;
+use tokio::task::JoinError;
 use tokio::time::MissedTickBehavior;
 
 use crate::{JobsContext, notify};
-pub use availability::record_availability;
+pub use availability::{measure_availability, record_availability};
 use notifier::Notifier;
 use tracker::Observation;
 
@@ -31,20 +33,24 @@ const CHECKS_PER_MINUTE: u32 = 4;
 const CHECK_INTERVAL: Duration = Duration::from_secs(60 / CHECKS_PER_MINUTE as u64);
 const TEST_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Sends alerts and heartbeats whenever there is a notification channel. Never returns.
+/// Sends alerts and heartbeats whenever there is a notification channel.
 ///
 /// Alerts about a lost quorum are remembered in `node_dir`. With `is_test`, a minute passes in four seconds.
-pub async fn watch(context: Arc<JobsContext>, node_dir: PathBuf, is_test: bool) {
+pub async fn watch(context: Arc<JobsContext>, node_dir: PathBuf, is_test: bool) -> Result<(), JoinError> {
     let interval = if is_test { TEST_CHECK_INTERVAL } else { CHECK_INTERVAL };
     let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut watcher = None;
     loop {
         ticks.tick().await;
+        jobs::next_round_in(interval);
         if context.cluster.state().count(Table::Channel) == 0 {
             watcher = None;
         } else {
-            watcher.get_or_insert_with(|| Watcher::new(&node_dir)).check(&context, interval.min(ANSWER_TIMEOUT)).await;
+            watcher
+                .get_or_insert_with(|| Watcher::new(&node_dir))
+                .check(&context, interval.min(ANSWER_TIMEOUT))
+                .await?;
         }
     }
 }
@@ -62,7 +68,7 @@ impl Watcher {
         Self { quorum: Notifier::new(Some(node_dir.to_owned())), health: None, checks_until_heartbeat: 0 }
     }
 
-    async fn check(&mut self, context: &Arc<JobsContext>, timeout: Duration) {
+    async fn check(&mut self, context: &Arc<JobsContext>, timeout: Duration) -> Result<(), JoinError> {
         self.checks_until_heartbeat = self.checks_until_heartbeat.saturating_sub(1);
         // Also brings the ledgers up to date, and keeps a deposed leader from sending.
         let has_quorum = context.cluster.linearizable(timeout).await.is_ok();
@@ -70,25 +76,22 @@ impl Watcher {
         if !context.cluster.leads() {
             self.health = None;
         } else if has_quorum {
-            self.check_as_leader(context, timeout).await;
+            self.check_as_leader(context, timeout).await?;
         }
+        Ok(())
     }
 
-    async fn check_as_leader(&mut self, context: &Arc<JobsContext>, timeout: Duration) {
+    async fn check_as_leader(&mut self, context: &Arc<JobsContext>, timeout: Duration) -> Result<(), JoinError> {
         if notify::alert_channels(&context.cluster.state()).is_empty() {
             self.health = None;
         } else {
-            match check::cluster(context, timeout).await {
-                Ok(observation) => self.health.get_or_insert_with(|| Notifier::new(None)).observe(context, observation),
-                Err(error) => {
-                    tracing::error!(%error, "the health check failed; sending no alerts and no heartbeat");
-                    return;
-                }
-            }
+            let observation = check::cluster(context, timeout).await?;
+            self.health.get_or_insert_with(|| Notifier::new(None)).observe(context, observation);
         }
         if self.checks_until_heartbeat == 0 && context.cluster.lease().open() {
             notify::heartbeat(context);
             self.checks_until_heartbeat = CHECKS_PER_MINUTE;
         }
+        Ok(())
     }
 }

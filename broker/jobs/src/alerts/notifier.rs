@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use selvedge_broker_core::background;
 use selvedge_domain::Id;
+use selvedge_proto::jobs::{self, Job};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -40,7 +41,9 @@ impl Notifier {
         for channel in notify::alert_channels(&context.cluster.state()) {
             self.tasks.entry(channel).or_insert_with(|| {
                 let file = self.local_dir.as_ref().map(|dir| dir.join(format!("alerts-{channel}.json")));
-                background::handle().spawn(deliver(context.clone(), channel, file, self.tracker.subscribe()))
+                let state = (context.clone(), file, self.tracker.subscribe());
+                let start = move |(context, file, tracker)| deliver(context, channel, file, tracker);
+                jobs::start(Job::restarting("alert-delivery", state, start).on(background::handle()))
             });
         }
         self.tracker.send_modify(|tracker| tracker.observe(observation, context.cluster.now_ms()));

@@ -28,20 +28,19 @@ use selvedge_broker_audit::{AdminChange, clipped};
 use selvedge_broker_core::background;
 use selvedge_broker_core::issuer::Seal;
 use selvedge_domain::{State, rolled_back};
+use selvedge_proto::jobs;
 use selvedge_storage::room::Usage;
 use tokio::fs;
-use tokio_util::sync::CancellationToken;
-
-pub use contents::{CONFIG, Manifest, SNAPSHOT, TOTALS, Unpacked};
-pub use key::{PublicKey, RecoveryKey};
-pub use storage::{Bucket, Storage};
 
 use crate::JobsContext;
+pub use contents::{CONFIG, Manifest, SNAPSHOT, TOTALS, Unpacked};
+pub use key::{PublicKey, RecoveryKey};
 use report::{Known, Report};
+pub use storage::{Bucket, Storage};
 
 /// The action in the audit record of a backup.
 pub const CREATE_ACTION: &str = "backup.create";
-const LEASE_POLL: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a broker checks whether a backup is due, and retries one that failed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// The snapshot, the encrypted file and its stored copy can be on one disk.
@@ -151,17 +150,18 @@ impl Source {
     }
 }
 
-/// Enables backups if this broker is to write them, and returns the task that writes them when they are due.
-pub fn schedule(context: Arc<JobsContext>, source: Source, stop: CancellationToken) -> impl Future<Output = ()> {
+/// Enables backups if this broker is to write them.
+pub fn enable(context: &JobsContext, source: Source) {
     if source.settings.enabled && context.issuer.is_some() {
-        context
-            .backups
-            .get_or_init(|| Arc::new(Backups::new(source, context.anchors.cluster_id(), context.cluster.node())));
+        let backups = || Arc::new(Backups::new(source, context.anchors.cluster_id(), context.cluster.node()));
+        context.backups.get_or_init(backups);
     }
-    async move {
-        if let Some(backups) = context.backups.get().cloned() {
-            stop.run_until_cancelled(backups.run(context)).await;
-        }
+}
+
+/// Writes backups when they are due. Needs a lease: backups of a stale state would displace better ones.
+pub async fn schedule(context: Arc<JobsContext>) {
+    if let Some(backups) = context.backups.get().cloned() {
+        backups.run(context).await;
     }
 }
 
@@ -264,11 +264,7 @@ impl Backups {
         let mut was_failing = false;
         let mut last_check: Option<(Instant, u64)> = None;
         loop {
-            tokio::time::sleep(LEASE_POLL).await;
-            // Backups of a stale state would displace better ones.
-            if !context.cluster.lease().open() {
-                continue;
-            }
+            jobs::pause(POLL_INTERVAL).await;
             let revision = context.cluster.state().ca_revision();
             if last_check.is_some_and(|(at, checked)| checked == revision && at.elapsed() < CHECK_INTERVAL) {
                 continue;

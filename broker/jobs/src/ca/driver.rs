@@ -8,6 +8,7 @@ use std::time::Duration;
 use selvedge_broker_context::Problem;
 use selvedge_broker_core::{background, issuer};
 use selvedge_domain::rows::CaPhase;
+use selvedge_proto::jobs;
 
 use super::rotation::Step;
 use super::{Operator, refused, report};
@@ -22,21 +23,28 @@ const CROWDED_INTERVAL: Duration = Duration::from_secs(10);
 /// A machine that is changing brokers looks offline for a moment, and must not be left behind for that.
 const READY_CHECKS_MIN: u32 = 3;
 
-/// Continues rotations, and reports the CA's expiry as a metric. Never returns.
-pub async fn drive(context: Arc<JobsContext>) {
+/// Reports the CA's expiry as a metric. Never returns.
+pub async fn measure_expiry(context: Arc<JobsContext>) {
     metrics::describe_gauge!(CA_LEFT_SECONDS, metrics::Unit::Seconds, "time until the signing CA expires");
-    let mut ready_checks = 0;
-    let mut last_failure = None;
     loop {
         if let Some(expires_ms) = report::signing_expiry_ms(&context, &context.cluster.state()) {
             metrics::gauge!(CA_LEFT_SECONDS).set((expires_ms as f64 - context.cluster.now_ms() as f64) / 1_000.0);
         }
+        jobs::pause(INTERVAL).await;
+    }
+}
+
+/// Continues rotations. Only for an issuer with a lease. Never returns.
+pub async fn drive(context: Arc<JobsContext>) {
+    let mut ready_checks = 0;
+    let mut last_failure = None;
+    loop {
         let failure = check(&context, &mut ready_checks).await.err().map(|problem| problem.detail);
         if let Some(error) = failure.as_deref().filter(|_| failure != last_failure) {
             tracing::info!(error, "this broker did not start the next phase of the CA rotation");
         }
         last_failure = failure;
-        tokio::time::sleep(if background::is_crowded() { CROWDED_INTERVAL } else { INTERVAL }).await;
+        jobs::pause(if background::is_crowded() { CROWDED_INTERVAL } else { INTERVAL }).await;
     }
 }
 
@@ -44,7 +52,7 @@ pub async fn drive(context: Arc<JobsContext>) {
 async fn check(context: &Arc<JobsContext>, ready_checks: &mut u32) -> Result<(), Problem> {
     let earlier_checks = std::mem::take(ready_checks);
     let state = context.cluster.state();
-    let Some(ca) = state.ca().filter(|_| context.issuer.is_some() && context.cluster.lease().open()) else {
+    let Some(ca) = state.ca() else {
         return Ok(());
     };
     let step = match ca.phase() {

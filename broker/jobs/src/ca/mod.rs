@@ -25,7 +25,7 @@ use selvedge_proto::identity::{Authorities, Authority, Role, chain_pem};
 use serde_json::{Value, json};
 
 use crate::JobsContext;
-pub use driver::drive;
+pub use driver::{drive, measure_expiry};
 pub use report::status;
 
 /// The cluster version that put the CA into the log.

@@ -15,8 +15,9 @@ use selvedge_domain::command::{OrderCertificate, OrderDeferral, OrderStep, Seale
 use selvedge_domain::rows::{Sealed, SecretScope, WebCertificate};
 use selvedge_domain::state::{IndexKey, Table};
 use selvedge_domain::{Asker, Body};
+use selvedge_proto::jobs;
 use selvedge_proto::tls::{Identity, PINNED_ALPN};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::CERTIFICATE_LOADS_TOTAL;
 use crate::JobsContext;
@@ -147,7 +148,7 @@ pub async fn keep(context: Arc<JobsContext>) {
                 backoff = RETRY;
             }
         }
-        sleep(LOOK_INTERVAL).await;
+        jobs::pause(LOOK_INTERVAL).await;
     }
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use selvedge_domain::State;
 use selvedge_domain::rows::{Channel, User};
 use selvedge_domain::spec::ChannelType;
+use selvedge_proto::jobs;
 use selvedge_types::Backoff;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -71,7 +72,7 @@ pub(super) async fn run(context: &JobsContext) {
 /// providers limit sign-ins.
 pub(super) async fn probe(context: &JobsContext) {
     loop {
-        sleep(PROBE_INTERVAL).await;
+        jobs::pause(PROBE_INTERVAL).await;
         let Some(settings) = mail_settings(context) else { continue };
         if !is_leader(context) && !status::is_unreachable(context, &settings) {
             continue;

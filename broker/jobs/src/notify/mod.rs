@@ -23,7 +23,6 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use parking_lot::Mutex;
-use selvedge_broker_core::background;
 use selvedge_domain::rows::{Broker, BrokerRole, Channel};
 use selvedge_domain::spec::ChannelType;
 use selvedge_domain::{Id, State};
@@ -69,7 +68,7 @@ pub async fn run(context: Arc<JobsContext>, stop: CancellationToken) {
             send_heartbeats(&own)
         );
     };
-    stop.run_until_cancelled(background::run(work)).await;
+    stop.run_until_cancelled(work).await;
     let unsent = context.notifier.queue.lock().waiting();
     if unsent > 0 {
         tracing::warn!(unsent, "stopping with unsent mail; resend invitations with `selvedge user resend --unsent`");

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use selvedge_api::health::Finding;
 use selvedge_domain::command::Subject;
 use selvedge_proto::control::{UpdatePhase, UpdateStatus};
+use selvedge_proto::jobs;
 use selvedge_proto::relay::BrokerUpdate;
 use selvedge_update::{Chunks, Offer, Role, Source, Stage, Status, Unsupported, Updater, host_id};
 
@@ -55,7 +56,7 @@ async fn follow_cluster(context: &JobsContext, updater: &Updater) {
             is_ready,
             ready_ms: ready_since.map_or(0, |since| since.elapsed().as_millis() as u64),
         });
-        tokio::time::sleep(POLL_INTERVAL).await;
+        jobs::pause(POLL_INTERVAL).await;
     }
 }
 

@@ -11,7 +11,7 @@ use axum::routing::get;
 use selvedge_proto::relay::ReleaseChunkRequest;
 use selvedge_storage::room::Usage;
 use selvedge_update::testing::Signer;
-use selvedge_update::{Keys, Manifest, Version};
+use selvedge_update::{Manifest, Version};
 use tempfile::TempDir;
 
 use super::cache::Cache;

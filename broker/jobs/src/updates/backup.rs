@@ -6,6 +6,7 @@ use std::time::Duration;
 use selvedge_broker_context::Problem;
 use selvedge_domain::command::{FailUpdate, UpdateStep};
 use selvedge_domain::rows::UpdateGroup;
+use selvedge_proto::jobs;
 
 use super::{POLL_INTERVAL, propose};
 use crate::JobsContext;
@@ -24,12 +25,13 @@ pub fn check_backup(context: &JobsContext) -> Result<(), Problem> {
 }
 
 /// Every broker that can write a backup answers a request, and the first result counts.
-pub(super) async fn run(context: &Arc<JobsContext>) {
+pub async fn back_up_on_request(context: Arc<JobsContext>) {
+    let context = &context;
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        jobs::pause(POLL_INTERVAL).await;
         let Some(backups) = context.backups.get() else { continue };
         let requested_ms = context.cluster.state().update_plan(UpdateGroup::BROKERS).backup_requested_ms;
-        if requested_ms == 0 || !context.cluster.lease().open() || check_backup(context).is_err() {
+        if requested_ms == 0 || check_backup(context).is_err() {
             continue;
         }
         let step = match backups.clone().create(context.clone()).await {

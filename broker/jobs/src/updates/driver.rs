@@ -9,6 +9,7 @@ use selvedge_domain::State;
 use selvedge_domain::command::UpdateStep;
 use selvedge_domain::rows::{UpdateGroup, UpdatePlan};
 use selvedge_domain::update::{Assessment, Status, Wait, assess};
+use selvedge_proto::jobs;
 use tokio::time::Instant;
 
 use super::observe::observe_scope;
@@ -22,14 +23,15 @@ const BUSY_PAUSE_PER_MACHINE: Duration = Duration::from_micros(100);
 const IDLE_PAUSE_PER_MACHINE: Duration = Duration::from_millis(3);
 const IDLE_PAUSE_MIN: Duration = Duration::from_secs(4);
 
-pub(super) async fn run(context: &Arc<JobsContext>) {
+/// Continues rollouts. Only for the leader, with a lease. Never returns.
+pub async fn drive(context: Arc<JobsContext>) {
     metrics::describe_counter!(UPDATE_ATTEMPTS_TOTAL, "updates of machines that this broker recorded as the leader");
     let mut due = Instant::now();
     let mut last_revision = None;
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        jobs::pause(POLL_INTERVAL).await;
         let state = context.cluster.state();
-        if !context.cluster.leads() || !context.cluster.lease().open() || state.rolled_back_ms().is_some() {
+        if state.rolled_back_ms().is_some() {
             continue;
         }
         let is_live = |plan: &UpdatePlan| plan.is_active() || !plan.attempts.is_empty();
@@ -39,7 +41,7 @@ pub(super) async fn run(context: &Arc<JobsContext>) {
         }
         last_revision = revision;
         let pause = background::run(round(context.clone(), state)).await.flatten();
-        due = Instant::now() + pause.unwrap_or(IDLE_PAUSE_MIN);
+        due = Instant::now() + pause.expect("a round of the rollout has panicked");
     }
 }
 

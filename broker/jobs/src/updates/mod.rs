@@ -7,7 +7,6 @@ mod driver;
 pub mod observe;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use selvedge_api::health::Finding;
@@ -18,17 +17,13 @@ use selvedge_domain::{Asker, Body, State};
 
 use crate::JobsContext;
 
-pub use backup::check_backup;
+pub use backup::{back_up_on_request, check_backup};
+pub use driver::drive;
 pub use observe::observe;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A stall becomes a finding after this long.
 const STALL_MS_MAX: u64 = 30 * 60_000;
-
-/// Continues rollouts while this broker leads, and writes the backups that they request. Never returns.
-pub async fn drive(context: Arc<JobsContext>) {
-    tokio::join!(driver::run(&context), backup::run(&context));
-}
 
 /// One finding for each failure, however many groups it has stopped.
 pub(crate) fn findings(state: &State) -> Vec<Finding> {

@@ -52,6 +52,7 @@ enum Error {
 }
 
 /// The broker's side of the local socket. Errors are sent to the caller as text.
+#[derive(Clone)]
 pub(crate) struct Server {
     pub cluster: Cluster,
     pub anchors: Arc<Anchors>,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use selvedge_proto::jobs;
 use selvedge_update::Version;
 
 use crate::Context;
@@ -24,7 +25,7 @@ impl Context {
                 }
             }
             edge.set_client_packages(newest);
-            tokio::time::sleep(INTERVAL).await;
+            jobs::pause(INTERVAL).await;
         }
     }
 }

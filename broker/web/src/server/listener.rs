@@ -14,9 +14,10 @@ use ipnet::IpNet;
 use selvedge_broker_context::Problem;
 use selvedge_broker_context::route::Source;
 use selvedge_broker_core::overload::Overload;
-use selvedge_broker_jobs::certificate::{CHECK_INTERVAL, Certificates, acme};
+use selvedge_broker_jobs::certificate::{CHECK_INTERVAL, Certificates, acme, front};
 use selvedge_proto::forwarded;
 use selvedge_proto::incoming::Incoming;
+use selvedge_proto::jobs::Job;
 use selvedge_proto::places::{Places, prefix};
 use selvedge_proto::stall::{self, Streams, Watched};
 use tokio::net::TcpStream;
@@ -53,6 +54,8 @@ const FORWARDED_PORT: u16 = 0;
 const HEADER_BYTES_MAX: usize = 32 * 1024;
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longer than a certificate order may take.
+const ORDER_ROUND_MAX: Duration = Duration::from_secs(30 * 60);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// A running web listener.
@@ -73,11 +76,9 @@ impl Web {
         let address = listener.address();
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
         let _ = context.jobs.certificates.set(certificates.clone());
-        tasks.spawn(stop.clone().run_until_cancelled_owned(acme::keep(context.jobs.clone())));
-        tasks.spawn(
-            stop.clone()
-                .run_until_cancelled_owned(selvedge_broker_jobs::certificate::front::probe(context.jobs.clone())),
-        );
+        let jobs = context.cluster.jobs().group(&stop, &tasks);
+        jobs.start(Job::restarting("acme", context.jobs.clone(), acme::keep).overdue_after(ORDER_ROUND_MAX));
+        jobs.start(Job::restarting("web-server-probe", context.jobs.clone(), front::probe));
         let server = Server {
             reached: context.jobs.site.reached.clone(),
             public: context.jobs.public.clone(),
@@ -93,7 +94,7 @@ impl Web {
             stop: stop.clone(),
             tasks: tasks.clone(),
         };
-        tasks.spawn(server.run(listener));
+        jobs.start(Job::vital("web-listener", server.run(listener)));
         Self { address, stop, tasks }
     }
 

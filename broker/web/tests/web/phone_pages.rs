@@ -1,7 +1,6 @@
 //! The phone pages through the router. The tests play the identity provider and the portal.
 
 use axum::http::{HeaderMap, header};
-use axum::response::IntoResponse as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use selvedge_broker_core::phones::{new_key, prove};
@@ -10,7 +9,6 @@ use selvedge_domain::command::{LogOut, SetPhoneAccess};
 use selvedge_domain::phone::FRESH_LOGIN_MS;
 use selvedge_domain::rows::{Device, Directory, PortalGroup};
 use selvedge_domain::{Asker, Body, Id};
-use selvedge_types::phone::Configuration;
 use serde_json::json;
 
 /// Phone access is on for `ann` and `bob`, but not for `eve`.

@@ -10,18 +10,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use selvedge_proto::jobs::{self, Job};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-
-pub use status::LinkStatus;
-use supervisor::Supervisor;
 
 use crate::contact::Contact;
 use crate::end::End;
 use crate::metrics;
 pub use crate::stream::Error;
 use crate::stream::{Events, Link};
+pub use status::LinkStatus;
+use supervisor::Supervisor;
 
 /// How long a stream that a session requested is kept after it was last needed.
 const DEMAND: Duration = Duration::from_secs(60);
@@ -69,13 +69,16 @@ impl Links {
         let supervisor = Supervisor::new(links.clone());
         let updating = Box::pin(crate::updates::run(links.clone()));
         // One task, so that neither keeps the state directory locked after it has ended.
-        let task = tokio::spawn(async move {
-            tokio::select! {
-                biased;
-                () = supervisor.run() => {}
-                () = updating => {}
-            }
-        });
+        let task = jobs::start(
+            Job::vital("control-streams", async move {
+                tokio::select! {
+                    biased;
+                    () = supervisor.run() => {}
+                    () = updating => {}
+                }
+            })
+            .ending_itself(),
+        );
         (links, task)
     }
 

@@ -5,7 +5,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use selvedge_proto::control::Broker;
-use tokio::task::JoinSet;
+use selvedge_proto::jobs::{self, Job};
+use tokio::task::{JoinError, JoinSet};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, info, warn};
@@ -58,7 +59,9 @@ impl Supervisor {
 
     pub(super) async fn run(mut self) {
         let links = self.links.clone();
-        let keep = |joined| AbortOnDropHandle::new(tokio::spawn(join::keep(links.end.clone(), joined)));
+        let keep = |joined| {
+            AbortOnDropHandle::new(jobs::start(Job::vital("join-rule", join::keep(links.end.clone(), joined))))
+        };
         let _keeper = links.end.joined.clone().map(keep);
         let mut authorities = links.end.anchors.changes();
         loop {
@@ -67,7 +70,7 @@ impl Supervisor {
                 // The end of a stream also wakes this task, and has to be seen first.
                 biased;
                 () = links.shutdown.cancelled() => break,
-                Some(done) = self.tasks.join_next() => if let Ok(done) = done { self.finish(done) },
+                Some(done) = self.tasks.join_next() => if let Some(done) = unless_panicked(done) { self.finish(done) },
                 Ok(()) = authorities.changed() => self.authorities_changed(),
                 () = links.wake.notified() => {}
                 () = links.end.woken.notified(), if pause > WAKE => {}
@@ -235,4 +238,9 @@ async fn attach(links: Arc<Links>, broker: Broker) -> Done {
     let error = link.serve(&links.end, inbound, links.events.as_ref()).await;
     links.remove(&link);
     Done::Ended(link, began.elapsed(), error)
+}
+
+/// Passes on the panic of a stream's task, because its broker would never be dialled again.
+fn unless_panicked<T>(done: Result<T, JoinError>) -> Option<T> {
+    done.map_err(|error| error.try_into_panic().map(std::panic::resume_unwind)).ok()
 }
