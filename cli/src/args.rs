@@ -39,7 +39,7 @@ Exit codes:
 
 /// Self-hosted zero trust network access (ZTNA) for users and workloads.
 #[derive(Debug, Parser)]
-#[command(name = "selvedge", version = selvedge_types::version(), propagate_version = true)]
+#[command(name = "selvedge", version = selvedge_client::terminal::version(crate::COMMIT), propagate_version = true)]
 #[command(max_term_width = 110, after_help = EXIT_CODES)]
 pub struct Args {
     #[command(flatten)]

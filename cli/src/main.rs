@@ -26,6 +26,9 @@ use selvedge_client::terminal::{FAILED, NO, context, duration, shutdown, telemet
 #[global_allocator]
 static ALLOCATOR: allocator::Allocator = allocator::Allocator;
 
+/// The commit of this build, from `scripts/env.sh`.
+const COMMIT: Option<&str> = option_env!("SELVEDGE_COMMIT");
+
 fn main() -> ExitCode {
     #[cfg(target_env = "gnu")]
     allocator::set_up_system();

@@ -7,7 +7,8 @@ use selvedge_client::terminal::{self, telemetry};
 
 /// Connect this machine to private applications.
 #[derive(Debug, clap::Parser)]
-#[command(name = "selvedge-client", version = selvedge_types::version(), propagate_version = true, max_term_width = 110)]
+#[command(name = "selvedge-client", version = terminal::version(option_env!("SELVEDGE_COMMIT")))]
+#[command(propagate_version = true, max_term_width = 110)]
 struct Args {
     /// Cluster to sign in to (default: the current context)
     #[arg(long, global = true, env = "SELVEDGE_CONTEXT", value_name = "NAME", help_heading = "Global options")]

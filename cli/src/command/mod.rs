@@ -105,7 +105,9 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Runbook { code } => runbook::run(&code),
         Command::Version => {
             output::result("version", selvedge_types::version());
-            output::line(format_args!("selvedge {}", selvedge_types::version())).map(|()| ExitCode::SUCCESS)
+            output::result("commit", crate::COMMIT.filter(|commit| !commit.is_empty()));
+            let version = selvedge_client::terminal::version(crate::COMMIT);
+            output::line(format_args!("selvedge {version}")).map(|()| ExitCode::SUCCESS)
         }
         Command::Backup(command) => backup::run(command, &global).await,
         Command::Update(args) => update::run(args, &global).await,

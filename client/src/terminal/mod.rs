@@ -22,6 +22,16 @@ pub const FAILED: u8 = 2;
 /// keeps all that a burst has started, and the allocator sets more and more memory aside for each.
 const THREAD_IDLE_MAX: Duration = Duration::from_millis(250);
 
+/// The text of `--version`: the version as a word of its own, which updaters look for, and then the commit, if known.
+///
+/// Each program passes its own `option_env!("SELVEDGE_COMMIT")`, so that a new commit recompiles no library.
+pub fn version(commit: Option<&str>) -> &'static str {
+    match commit {
+        None | Some("") => selvedge_types::version(),
+        Some(commit) => format!("{} ({commit})", selvedge_types::version()).leak(),
+    }
+}
+
 /// Parses the command line, runs the command, and reports its error.
 pub fn main<A: clap::FromArgMatches>(
     command: impl Fn() -> clap::Command,
