@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use selvedge_domain::Id;
 use selvedge_proto::identity::Pin;
-use selvedge_proto::private_file;
+use selvedge_proto::{private_file, state_file};
 
 use crate::context;
 
@@ -60,7 +60,8 @@ impl Seen {
     }
 
     fn read(path: Option<&PathBuf>) -> Option<Id> {
-        std::fs::read_to_string(path?).ok()?.trim().parse().ok()
+        let parse = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().parse().map_err(|_| "not a log position");
+        state_file::or_report(state_file::read(path?, "delete it", parse))
     }
 
     fn write(path: &Path, position: Id) -> std::io::Result<()> {

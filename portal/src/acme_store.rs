@@ -10,8 +10,9 @@ use selvedge_acme::{Deferral, Failure};
 use selvedge_kubernetes::secret::Secret;
 use selvedge_link::clock::unix_ms;
 use selvedge_proto::identity::sha256;
-use selvedge_proto::private_file;
 use selvedge_proto::tls::Identity;
+use selvedge_proto::{private_file, state_file};
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use tokio::sync::OnceCell;
 use tokio::task::spawn_blocking;
@@ -160,11 +161,17 @@ fn read_files(dir: &Path) -> std::io::Result<BTreeMap<String, String>> {
     let mut entries = BTreeMap::new();
     for entry in std::fs::read_dir(dir)? {
         let name = entry?.file_name().to_string_lossy().into_owned();
-        match std::fs::read_to_string(dir.join(&name)) {
-            Ok(text) => drop(entries.insert(name, text)),
+        let parse = |bytes: &[u8]| {
+            let text = String::from_utf8_lossy(bytes).into_owned();
+            let is_valid = serde_json::from_str::<IgnoredAny>(&text).is_ok() || Identity::from_pem(&text).is_ok();
+            if is_valid { Ok(text) } else { Err("neither JSON nor a certificate with its key") }
+        };
+        let cure = if name == ACCOUNT { "restore it, or delete it to register a new account" } else { "delete it" };
+        match state_file::or_report(state_file::read(&dir.join(&name), cure, parse)) {
+            Some(text) => drop(entries.insert(name, text)),
             // An unreadable account must fail orders, not be replaced.
-            Err(_) if name == ACCOUNT => drop(entries.insert(name, String::new())),
-            Err(error) => debug!(file = name, %error, "skipping an unreadable ACME file"),
+            None if name == ACCOUNT => drop(entries.insert(name, String::new())),
+            None => {}
         }
     }
     Ok(entries)

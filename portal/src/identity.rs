@@ -12,8 +12,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 use selvedge_link::clock::unix_ms;
+use selvedge_link::state;
 use selvedge_proto::control::Visitor;
-use selvedge_proto::{jwks, private_file};
+use selvedge_proto::{jwks, private_file, state_file};
 use serde_json::json;
 
 use super::site::Site;
@@ -31,14 +32,19 @@ impl Signer {
     /// enrolled again after a revocation gets another key.
     pub(super) fn open(state: &Path, portal: &str) -> Result<Self, Error> {
         let path = state.join(format!("signing-{portal}.key"));
-        let read = || {
-            if !path.try_exists()? {
-                let new = EcdsaKeyPair::generate_pkcs8(&ES256, &SystemRandom::new()).map_err(io::Error::other)?;
-                private_file::replace(&path, new.as_ref())?;
-            }
-            EcdsaKeyPair::from_pkcs8(&ES256, &std::fs::read(&path)?).map_err(io::Error::other)
+        let parse = |bytes: &[u8]| EcdsaKeyPair::from_pkcs8(&ES256, bytes).map_err(|_| "not a private key");
+        let cure = "restore it from a backup, or delete it to create another key";
+        if let Some(key) = state_file::read(&path, cure, parse)
+            .map_err(|error| selvedge_session::Error::from(state::Error::from(error)))?
+        {
+            return Ok(Self(key));
+        }
+        let create = || {
+            let new = EcdsaKeyPair::generate_pkcs8(&ES256, &SystemRandom::new()).map_err(io::Error::other)?;
+            private_file::replace(&path, new.as_ref())?;
+            parse(new.as_ref()).map_err(io::Error::other)
         };
-        read().map(Self).map_err(|source| Error::SigningKey { path: path.display().to_string(), source })
+        create().map(Self).map_err(|source| Error::SigningKey { path: path.display().to_string(), source })
     }
 
     pub(super) fn public_key(&self) -> &[u8] {

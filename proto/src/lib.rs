@@ -39,6 +39,7 @@ pub mod resume;
 pub mod seal;
 pub mod seldom;
 pub mod stall;
+pub mod state_file;
 pub mod text_file;
 pub mod tls;
 pub mod websocket;

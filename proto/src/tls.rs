@@ -27,7 +27,7 @@ use rustls::{ClientConfig, CommonState, ServerConfig};
 
 use own::NamedOrPinned;
 pub use own::{
-    Identity, Renewable, Shown, csr, csr_knowing, known_authority, new_key_and_csr, new_key_and_csr_knowing,
+    Identity, Renewable, Shown, csr, csr_knowing, known_authority, new_key_and_csr, new_key_and_csr_knowing, stored_key,
 };
 pub(crate) use verifier::is_about_time;
 use verifier::{KindVerifier, PinVerifier, Port};
@@ -65,6 +65,9 @@ pub enum Error {
         #[source]
         source: std::io::Error,
     },
+    /// A stored key or identity is damaged or unreadable.
+    #[error(transparent)]
+    Stored(#[from] crate::state_file::Error),
     /// Other users can access a private key.
     #[error("private key file `{path}` is accessible to other users ({exposure}); {}", Exposure::FILE_CURE)]
     Exposed {

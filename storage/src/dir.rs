@@ -269,10 +269,10 @@ fn unique_after(boot: u64) -> Option<u64> {
 fn next_boot(path: &Path, boot_after: fn(u64) -> Option<u64>) -> Result<u64, Error> {
     let boot = match read_small(&path.join(BOOT_FILE))? {
         None => 1,
+        // A truncated number would still parse.
         Some(text) => text
-            .trim()
-            .parse::<u64>()
-            .ok()
+            .strip_suffix('\n')
+            .and_then(|number| number.trim().parse::<u64>().ok())
             .and_then(boot_after)
             .ok_or_else(|| Error::MetaDamaged { what: BOOT_FILE, why: "not a number".to_owned() })?,
     };
@@ -285,11 +285,16 @@ pub(crate) fn is_copy(path: &Path) -> Result<bool, Error> {
     let marker = path.join(ORIGINAL_FILE);
     let look = || -> io::Result<bool> {
         let mut file = File::open(&marker)?;
-        let mut text = String::new();
-        file.read_to_string(&mut text)?;
+        let mut bytes = Vec::new();
+        file.read_to_end(&mut bytes)?;
+        let (text, expected) = (String::from_utf8_lossy(&bytes), original(&file, path));
+        if !text.is_ascii() || text.matches('\n').count() < expected.lines().count() {
+            tracing::warn!("`{}` is damaged, so this directory counts as a copy (SE0121)", marker.display());
+            return Ok(true);
+        }
         // Ignore unknown times: a kernel update can add or remove support for creation times.
         let differ = |(was, is): (&str, &str)| was != is && !was.ends_with(UNKNOWN) && !is.ends_with(UNKNOWN);
-        Ok(text.lines().zip(original(&file, path).lines()).any(differ))
+        Ok(text.lines().zip(expected.lines()).any(differ))
     };
     match look() {
         // The file is missing if an earlier build created the directory, or if an operator deleted it to vouch for the
@@ -342,8 +347,9 @@ pub(crate) fn parse_identity(text: &str) -> Result<(u64, Option<u128>), Error> {
 }
 
 pub(crate) fn read_small(path: &Path) -> Result<Option<String>, Error> {
-    match fs::read_to_string(path) {
-        Ok(text) => Ok(Some(text)),
+    match fs::read(path) {
+        // Invalid text is damage, which the caller reports.
+        Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(Error::io("read", path)(error)),
     }
@@ -524,6 +530,19 @@ mod tests {
     }
 
     #[test]
+    fn a_truncated_marker_counts_as_a_copy_and_a_truncated_boot_number_is_refused() {
+        let (_holder, path) = holder();
+        drop(open(&path).expect("opens"));
+        let marker = fs::read(path.join(ORIGINAL_FILE)).expect("reads");
+        for length in 0..marker.len() {
+            fs::write(path.join(ORIGINAL_FILE), &marker[..length]).expect("writes");
+            assert!(is_copy(&path).expect("reads"), "{length} bytes");
+        }
+        fs::write(path.join(BOOT_FILE), "17").expect("writes");
+        assert!(matches!(open(&path), Err(Error::MetaDamaged { what: BOOT_FILE, .. })));
+    }
+
+    #[test]
     fn a_changed_identity_is_refused() {
         let (_holder, path) = holder();
         drop(open(&path).expect("opens"));
@@ -543,7 +562,7 @@ mod tests {
         drop(open(&path).expect("opens"));
         for saved in [1, u64::MAX / 2] {
             let [lost, next] = [(); 2].map(|()| {
-                fs::write(path.join(BOOT_FILE), saved.to_string()).expect("writes");
+                fs::write(path.join(BOOT_FILE), format!("{saved}\n")).expect("writes");
                 open(&path).expect("opens").boot()
             });
             assert!(next > saved && next != lost);

@@ -4,8 +4,8 @@ use selvedge_domain::command::InitCluster;
 use selvedge_domain::limits::{HOLD_MS_DEFAULT, LEASE_MS_DEFAULT, LEASE_MS_MAX};
 use selvedge_domain::rows::BrokerRole;
 use selvedge_proto::identity::{AUTHORITIES_FILE, Anchors, Authorities, Kind, Pin, SpiffeId};
-use selvedge_proto::private_file;
 use selvedge_proto::tls::{self, Identity};
+use selvedge_proto::{private_file, state_file};
 use selvedge_storage::DataDir;
 use serde::{Deserialize, Serialize};
 
@@ -74,24 +74,17 @@ const VERSION: u32 = 1;
 impl Home {
     pub fn load(config: &Config) -> Result<Self, Error> {
         let path = path(config);
-        let text = std::fs::read_to_string(&path).map_err(|source| {
-            if source.kind() != std::io::ErrorKind::NotFound {
-                Error::file(&path, source)
-            } else if DataDir::is_unfinished(&config.data_dir) {
-                selvedge_storage::Error::Unfinished { path: config.data_dir.clone() }.into()
-            } else {
-                Error::NotMember
+        let cure = "restore it from a copy, or replace this broker";
+        let Some(home) = state_file::json::<Self>(&path, cure)? else {
+            if DataDir::is_unfinished(&config.data_dir) {
+                return Err(selvedge_storage::Error::Unfinished { path: config.data_dir.clone() }.into());
             }
-        })?;
-        let home: Self =
-            serde_json::from_str(&text).map_err(|error| Error::Damaged(path.clone(), error.to_string()))?;
+            return Err(Error::NotMember);
+        };
         if home.version != VERSION {
             return Err(Error::Damaged(path, format!("unsupported version {}", home.version)));
         }
-        let dir = config.node_dir();
-        if let Some(history) =
-            Authorities::load(&dir).map_err(|source| Error::file(&dir.join(AUTHORITIES_FILE), source))?
-        {
+        if let Some(history) = Authorities::load(&config.node_dir())? {
             home.anchors.set(&history)?;
         }
         Ok(home)
@@ -111,6 +104,17 @@ impl Home {
         let text =
             serde_json::to_string_pretty(self).map_err(|error| Error::Damaged(path.clone(), error.to_string()))?;
         private_file::replace(&path, text.as_bytes()).map_err(|source| Error::file(&path, source))
+    }
+}
+
+impl From<state_file::Error> for Error {
+    fn from(error: state_file::Error) -> Self {
+        match error {
+            state_file::Error::Damaged { path, cause, cure } => {
+                Self::Damaged(path, format!("{cause}; {cure} ({})", state_file::CODE))
+            }
+            state_file::Error::Unreadable { path, source } => Self::File { path, source },
+        }
     }
 }
 
@@ -237,15 +241,7 @@ pub fn join_request(config: &Valid) -> Result<JoinRequest, Error> {
     let dir = DataDir::open(&config.data_dir)?;
     make_node_dir(config)?;
     forget_unfinished(config)?;
-    let key_path = config.node_dir().join("joining.key");
-    let key = match std::fs::read_to_string(&key_path) {
-        Ok(key) => zeroize::Zeroizing::new(key),
-        Err(_) => {
-            let (key, _) = tls::new_key_and_csr()?;
-            private_file::replace(&key_path, key.as_bytes()).map_err(|source| Error::file(&key_path, source))?;
-            key
-        }
-    };
+    let key = tls::stored_key(&config.node_dir().join("joining.key"))?;
     Ok(JoinRequest { node: dir.node_id(), csr: tls::csr(&key)?, key })
 }
 

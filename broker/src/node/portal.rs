@@ -17,7 +17,7 @@ use selvedge_domain::rows::{Broker, BrokerRole, EnrolKey, EnrolKind, Portal, Por
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Asker, Body, Id, State};
 use selvedge_proto::os::portal_socket::{self, Acme, Message, Offer, PROXIED_NAME, Settings, Status};
-use selvedge_proto::private_file;
+use selvedge_proto::{private_file, state_file};
 use tokio::sync::Semaphore;
 
 use crate::config::Valid;
@@ -130,10 +130,9 @@ async fn invite(context: &Context, file: &Path, offer: &mut Offer) -> io::Result
         return Ok(false);
     }
     let Some(group) = state.find::<PortalGroup>(IndexKey::name(PortalGroup::BUILT_IN)) else { return Ok(true) };
-    let last: Option<(Id, Id)> = match tokio::fs::read(file).await {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        bytes => Some(serde_json::from_slice(&bytes?)?),
-    };
+    // Without the file, a portal that was revoked would get a new token.
+    let cure = "delete it, unless the built-in portal was revoked";
+    let last: Option<(Id, Id)> = state_file::json(file, cure).map_err(io::Error::other)?;
     if let Some((_, key)) = last.filter(|(own, key)| *own == group.id() && key.epoch == state.position().epoch) {
         match state.by_id::<EnrolKey>(key).filter(|key| key.uses == 0 && !key.revoked) {
             // A restart loses the secret.

@@ -9,7 +9,7 @@ use anyhow::{Context as _, bail};
 use selvedge_link::login::Server;
 use selvedge_proto::identity::Pin;
 use selvedge_proto::os::{Exposure, create_private_dir, exposure};
-use selvedge_proto::{private_file, text_file};
+use selvedge_proto::{private_file, state_file, text_file};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
@@ -92,17 +92,15 @@ impl Contexts {
     /// Loads the stored contexts; empty if the file does not exist.
     pub fn load() -> anyhow::Result<Self> {
         let path = home()?.join(FILE);
-        let text = match text_file::read(&path) {
-            Ok(text) => Zeroizing::new(text),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                return Ok(Self { version: VERSION, current: None, contexts: BTreeMap::new() });
-            }
-            Err(error) => return Err(error).with_context(|| format!("cannot read `{}`", path.display())),
+        let cure = "correct it, or delete it and run `selvedge context add`";
+        let parse =
+            |bytes: &[u8]| anyhow::Ok(serde_json::from_str::<Self>(&Zeroizing::new(text_file::decode(bytes)?))?);
+        let Some(contexts) = state_file::read(&path, cure, parse)? else {
+            return Ok(Self { version: VERSION, current: None, contexts: BTreeMap::new() });
         };
         if let Some(exposure) = exposure(&path)? {
             bail!("`{}` is accessible to other users ({exposure}); {}", path.display(), Exposure::FILE_CURE);
         }
-        let contexts: Self = serde_json::from_str(&text).with_context(|| format!("`{}` is damaged", path.display()))?;
         if contexts.version != VERSION {
             bail!("`{}` has version {}, which this build does not support", path.display(), contexts.version);
         }

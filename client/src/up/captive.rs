@@ -14,7 +14,7 @@ use futures::future::join_all;
 use hickory_proto::rr::{RData, RecordType};
 use parking_lot::Mutex;
 use selvedge_link::dns::upstream;
-use selvedge_proto::private_file;
+use selvedge_proto::{private_file, state_file};
 use selvedge_types::target::host_and_port;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
@@ -53,11 +53,10 @@ pub(super) struct Captive {
 impl Captive {
     pub(super) fn load(state_dir: &Path) -> Self {
         let (file, mut bypass) = (state_dir.join(APPLICATIONS_FILE), Bypass::default());
-        match std::fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
-            Ok(applications) => bypass.applications = applications,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        match state_file::json(&file, "delete it") {
+            Ok(applications) => bypass.applications = applications.unwrap_or_default(),
             Err(error) => {
-                warn!(%error, file = %file.display(), "captive portals are not detected until this file is deleted");
+                tracing::error!(%error, "captive portals are not detected");
                 bypass.is_file_unreadable = true;
             }
         }

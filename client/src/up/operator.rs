@@ -2,10 +2,10 @@
 //!
 //! **Invariant:** nobody is the operator of a login that another person has made.
 
+use std::io;
 use std::path::Path;
-use std::{fs, io};
 
-use selvedge_proto::private_file;
+use selvedge_proto::{private_file, state_file};
 
 use crate::login::user_in;
 
@@ -18,7 +18,8 @@ pub fn entrust(dir: &Path, user: &str) -> io::Result<()> {
 }
 
 pub(super) fn is(dir: &Path, user: &str) -> bool {
-    let text = fs::read_to_string(dir.join(FILE)).unwrap_or_default();
+    let read = state_file::read(&dir.join(FILE), "sign in again as root", |bytes| String::from_utf8(bytes.to_vec()));
+    let text = state_file::or_report(read).unwrap_or_default();
     text.split_once(' ').is_some_and(|(operator, signed_in)| {
         !user.is_empty() && operator == user && user_in(dir).is_none_or(|now| now == signed_in.trim())
     })

@@ -2,14 +2,13 @@
 //!
 //! It has a file of its own, which earlier builds ignore.
 
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use prost::Message as _;
 use selvedge_proto::control::{Checkpoint, SignedCheckpoint};
-use selvedge_proto::private_file;
+use selvedge_proto::{private_file, state_file};
 
 const FILE_NAME: &str = "checkpoint";
 /// A longer one is ignored, so that a `Hello` always fits into a message.
@@ -26,10 +25,7 @@ impl Store {
     /// A damaged file does not stop this end: the next checkpoint replaces it.
     pub(crate) fn open(dir: &Path) -> Arc<Self> {
         let path = dir.join(FILE_NAME);
-        let newest = read(&path).unwrap_or_else(|error| {
-            tracing::warn!(%error, path = %path.display(), "cannot read the checkpoint; waiting for a new one");
-            Vec::new()
-        });
+        let newest = state_file::or_report(read(&path)).unwrap_or_default();
         Arc::new(Self { path, newest: Mutex::new(newest), writing: Mutex::new(()) })
     }
 
@@ -59,14 +55,11 @@ impl Store {
     }
 }
 
-/// Empty if there is no file.
-fn read(path: &Path) -> io::Result<Vec<u8>> {
-    match std::fs::read(path) {
-        Ok(bytes) if bytes.len() <= BYTES_MAX && position(&bytes).is_some_and(|(epoch, _)| epoch > 0) => Ok(bytes),
-        Ok(_) => Err(io::Error::new(io::ErrorKind::InvalidData, "the file is damaged")),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(error),
-    }
+fn read(path: &Path) -> Result<Option<Vec<u8>>, state_file::Error> {
+    state_file::read(path, state_file::REBUILT, |bytes| {
+        let is_valid = bytes.len() <= BYTES_MAX && position(bytes).is_some_and(|(epoch, _)| epoch > 0);
+        if is_valid { Ok(bytes.to_vec()) } else { Err("not a checkpoint") }
+    })
 }
 
 fn position(bytes: &[u8]) -> Option<(u32, u64)> {
@@ -99,10 +92,10 @@ mod tests {
     fn a_damaged_file_is_an_error_and_a_missing_one_is_not() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(FILE_NAME);
-        assert!(read(&path).unwrap().is_empty());
+        assert!(read(&path).unwrap().is_none());
         for length in [0, 9, BYTES_MAX + 1] {
             std::fs::write(&path, vec![0xff_u8; length]).unwrap();
-            assert_eq!(read(&path).unwrap_err().kind(), io::ErrorKind::InvalidData);
+            assert!(matches!(read(&path), Err(state_file::Error::Damaged { .. })));
         }
     }
 }

@@ -146,7 +146,7 @@ impl End {
         Ok(Arc::new(Self {
             compromised_below: watch::Sender::new(authorities::compromised_below(&state.anchors)),
             progress: Mutex::new(Progress::open(dir, &state.anchors, authority)),
-            joined: Joined::load(dir, &state),
+            joined: Joined::load(dir, &state)?,
             updates: Updates::new(state.spiffe.kind(), dir),
             replaced: CancellationToken::new(),
             paused: Arc::default(),

@@ -27,7 +27,7 @@ use zeroize::Zeroizing;
 
 use crate::clock::SignedClock;
 use crate::retire::Retirement;
-use crate::state::{self, Lock, STATE_VERSION, SignedBrokers, State, identity_path, prepare_dir, write_private};
+use crate::state::{self, Lock, STATE_VERSION, SignedBrokers, State, identity_path, prepare_dir};
 use crate::{authorities, clock, lineage, trust};
 
 /// Longest secret accepted.
@@ -562,16 +562,7 @@ pub(crate) fn decode_brokers(signed: &SignedBrokers) -> Result<Brokers, Error> {
 
 /// Returns the key of an unfinished enrolment, or a new one that is stored before it is used.
 pub fn pending_key(dir: &Path) -> Result<Zeroizing<String>, Error> {
-    let path = dir.join(PENDING_FILE);
-    match fs::read_to_string(&path) {
-        Ok(key) => Ok(Zeroizing::new(key)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let (key, _) = tls::new_key_and_csr()?;
-            write_private(&path, key.as_bytes())?;
-            Ok(key)
-        }
-        Err(source) => Err(state::Error::File { path: path.display().to_string(), source }.into()),
-    }
+    Ok(tls::stored_key(&dir.join(PENDING_FILE))?)
 }
 
 /// Accepts the anchors as a JSON object, or as a string that contains one.

@@ -1,10 +1,10 @@
 //! `renewals.json`: the chain of renewals by which a restored cluster recognises this machine.
 
 use std::path::Path;
-use std::{fs, io};
 
 use selvedge_proto::lineage::{Claim, RENEWALS_MAX, endorse};
 use selvedge_proto::renewal::Renewal;
+use selvedge_proto::state_file;
 use selvedge_proto::tls::Identity;
 
 use crate::enrol::Error;
@@ -32,35 +32,7 @@ pub(crate) fn claim(dir: &Path, own: &Identity, purpose: &[u8]) -> Result<Claim,
 
 /// An unreadable file must not stop a renewal: the certificate would expire.
 fn load(dir: &Path) -> Vec<Renewal> {
-    let path = dir.join(FILE);
-    read(&path).unwrap_or_else(|error| {
-        tracing::warn!(
-            path = %path.display(),
-            %error,
-            "cannot read the renewal history, which starts again at the next renewal; if the cluster is restored from \
-             an older backup, an administrator must run `selvedge cluster readmit`"
-        );
-        Vec::new()
-    })
-}
-
-fn read(path: &Path) -> io::Result<Vec<Renewal>> {
-    match fs::read(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        bytes => Ok(serde_json::from_slice(&bytes?)?),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_damaged_history_is_told_apart_from_a_missing_one() {
-        let temp = tempfile::tempdir().unwrap();
-        let path = temp.path().join(FILE);
-        assert!(read(&path).unwrap().is_empty());
-        fs::write(&path, "[{").unwrap();
-        assert!(read(&path).is_err());
-    }
+    let cure = "it starts again at the next renewal; if the cluster is restored from an older backup, an administrator \
+                must run `selvedge cluster readmit`";
+    state_file::or_report(state_file::json(&dir.join(FILE), cure)).unwrap_or_default()
 }

@@ -3,21 +3,22 @@
 //! Invariants: only their owner can access the directory and its files; a file is synced, then replaces the old one as a whole.
 
 use std::fs::{self, File, TryLockError};
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 use selvedge_proto::cause;
-use selvedge_proto::identity::{Anchors, SpiffeId};
+use selvedge_proto::identity::{Anchors, Authorities, SpiffeId};
 use selvedge_proto::os::{self, Exposure};
-use selvedge_proto::private_file;
 use selvedge_proto::tls::{self, Identity};
+use selvedge_proto::{private_file, state_file};
 use serde::{Deserialize, Serialize};
 
 /// Version of `state.json` that this build reads and writes.
 pub const STATE_VERSION: u32 = 1;
-/// Largest `state.json` accepted.
-const STATE_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// Without `state.json`, the directory can be enrolled again.
+pub(crate) const CURE: &str =
+    "restore it from a backup, or delete `state.json` and enrol again with `selvedge join` or by signing in";
 
 const STATE_FILE: &str = "state.json";
 const IDENTITY_FILE: &str = "identity.pem";
@@ -54,19 +55,9 @@ pub enum Error {
         /// The reason.
         reason: String,
     },
-    /// The file is empty, truncated or otherwise corrupt.
-    #[error(
-        "file `{path}` is damaged ({reason}): restore it from a backup, or delete `{state}` and enrol again with \
-         `selvedge join` or by signing in"
-    )]
-    Damaged {
-        /// Path of the file.
-        path: String,
-        /// What is wrong with it.
-        reason: String,
-        /// Path of `state.json`, without which the directory can be enrolled again.
-        state: String,
-    },
+    /// A file is damaged or unreadable.
+    #[error(transparent)]
+    Stored(#[from] state_file::Error),
     /// Another process is using the directory.
     #[error("another process uses `{0}`: stop it first")]
     InUse(String),
@@ -136,29 +127,23 @@ impl State {
     /// **Errors**: [`Error::NotEnrolled`] if the file does not exist; never [`Error::InUse`].
     pub fn load(dir: &Path) -> Result<Self, Error> {
         let path = dir.join(STATE_FILE);
-        let file = match File::open(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Err(Error::NotEnrolled(dir.display().to_string()));
-            }
-            other => other.map_err(|source| file_error(&path, source))?,
+        // Valid JSON with other fields may be a newer build's, and should not be deleted.
+        let parse = |bytes: &[u8]| match serde_json::from_slice::<Self>(bytes) {
+            Err(error) if !error.is_data() => Err(error),
+            parsed => Ok(parsed),
         };
+        let parsed =
+            state_file::read(&path, CURE, parse)?.ok_or_else(|| Error::NotEnrolled(dir.display().to_string()))?;
         let malformed = |reason: String| Error::Malformed { path: path.display().to_string(), reason };
-        let mut bytes = Vec::new();
-        file.take(STATE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|source| file_error(&path, source))?;
-        if bytes.len() as u64 > STATE_BYTES_MAX {
-            return Err(malformed(format!("longer than {STATE_BYTES_MAX} bytes")));
-        }
-        let state: Self = serde_json::from_slice(&bytes).map_err(|error| {
-            let found = if error.is_eof() { "end" } else { "content" };
-            let reason = format!("unexpected {found} at line {}, column {}", error.line(), error.column());
-            // Valid JSON with other fields may be a newer build's, and should not be deleted.
-            if error.is_data() { malformed(reason) } else { damaged(&path, reason) }
+        let state = parsed.map_err(|error| {
+            malformed(format!("unexpected content at line {}, column {}", error.line(), error.column()))
         })?;
         if state.version != STATE_VERSION {
             return Err(malformed(format!("version {} is not supported by this build", state.version)));
         }
+        // Without the history, the machine might trust a compromised authority again.
         // An earlier build leaves the history behind when it enrols the directory with another cluster.
-        if let Some(history) = crate::authorities::load(dir)?.filter(|it| it.cluster_id == state.anchors.cluster_id()) {
+        if let Some(history) = Authorities::load(dir)?.filter(|it| it.cluster_id == state.anchors.cluster_id()) {
             state.anchors.set(&history).map_err(|error| malformed(error.to_string()))?;
         }
         Ok(state)
@@ -193,9 +178,10 @@ pub fn identity_path(dir: &Path) -> PathBuf {
 
 /// Reads an end's certificate chain and key.
 pub(crate) fn load_identity(dir: &Path) -> Result<Identity, Error> {
-    let path = identity_path(dir);
-    Identity::load(&path).map_err(|error| match error {
-        tls::Error::Pem(_) | tls::Error::Tls(_) => damaged(&path, error.to_string()),
+    Identity::load(&identity_path(dir)).map_err(|error| match error {
+        tls::Error::Stored(state_file::Error::Damaged { path, cause, .. }) => {
+            state_file::Error::Damaged { path, cause, cure: CURE }.into()
+        }
         other => Error::Identity(other),
     })
 }
@@ -278,11 +264,6 @@ pub(crate) fn remove(path: &Path) -> Result<(), Error> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(file_error(path, error)),
         _ => Ok(()),
     }
-}
-
-fn damaged(path: &Path, reason: String) -> Error {
-    let state = path.with_file_name(STATE_FILE).display().to_string();
-    Error::Damaged { path: path.display().to_string(), reason, state }
 }
 
 pub(crate) fn file_error(path: &Path, source: io::Error) -> Error {

@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::authority::{encoded, has_certified, require};
 use super::{Authority, Error, Pin, Role, is_signed_by, leads_to};
-use crate::private_file;
+use crate::{private_file, state_file};
 
 /// Name of the saved [`Authorities`] in a state directory.
 pub const AUTHORITIES_FILE: &str = "authorities.json";
@@ -293,12 +293,9 @@ impl Authorities {
     }
 
     /// Reads [`AUTHORITIES_FILE`] in a directory; `None` if there is no such file.
-    pub fn load(dir: &Path) -> io::Result<Option<Self>> {
-        let invalid = |error: Error| io::Error::new(io::ErrorKind::InvalidData, error);
-        match std::fs::read(dir.join(AUTHORITIES_FILE)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            bytes => Self::from_bytes(&bytes?).map(Some).map_err(invalid),
-        }
+    pub fn load(dir: &Path) -> Result<Option<Self>, state_file::Error> {
+        let cure = "replace it with the output of `selvedge ca export --history`";
+        state_file::read(&dir.join(AUTHORITIES_FILE), cure, Self::from_bytes)
     }
 
     /// Writes [`AUTHORITIES_FILE`] in a directory.

@@ -18,7 +18,7 @@ use zeroize::Zeroizing;
 
 use super::{Error, LONG_CHAIN_ALPN, PINNED_ALPN, provider};
 use crate::identity::{self, PEER_CHAIN_MAX, Peer};
-use crate::{os, private_file, text_file};
+use crate::{os, private_file, state_file, text_file};
 
 /// Maximum size of an identity file in bytes.
 const IDENTITY_FILE_BYTES_MAX: u64 = 256 * 1024;
@@ -58,14 +58,16 @@ impl Identity {
 
     /// Reads a file written by [`Identity::save`].
     ///
-    /// **Errors**: [`Error::File`]; [`Error::Exposed`] if other users can access the file; those of
-    /// [`Identity::from_pem`].
+    /// **Errors**: [`Error::File`] if it is missing; [`Error::Stored`]; [`Error::Exposed`] if other users can access it.
     pub fn load(path: &Path) -> Result<Self, Error> {
-        let file = File::open(path).map_err(|source| file_error(path, source))?;
         if let Some(exposure) = os::exposure(path).map_err(|source| file_error(path, source))? {
             return Err(Error::Exposed { path: path.display().to_string(), exposure });
         }
-        Identity::from_pem(&read_bounded(file, path)?)
+        let cure = "restore it from a backup, or join this machine to the cluster again";
+        let parse = |bytes: &[u8]| {
+            Self::from_pem(&Zeroizing::new(text_file::decode(bytes).map_err(|_| Error::Pem("not text"))?))
+        };
+        state_file::read(path, cure, parse)?.ok_or_else(|| file_error(path, io::ErrorKind::NotFound.into()))
     }
 
     /// Reads a chain and a key from two files provided by the operator, regardless of their modes.
@@ -265,6 +267,20 @@ pub fn new_key_and_csr_knowing(serial: u64) -> Result<(Zeroizing<String>, Vec<u8
     let key = KeyPair::generate()?;
     let request = request(&key, serial)?;
     Ok((Zeroizing::new(key.serialize_pem()), request))
+}
+
+/// Returns the key in a file, or a new one that is stored there first, so that every attempt to enrol sends the same key.
+pub fn stored_key(path: &Path) -> Result<Zeroizing<String>, Error> {
+    let parse = |bytes: &[u8]| {
+        let key = Zeroizing::new(String::from_utf8_lossy(bytes).into_owned());
+        KeyPair::from_pem(&key).map(|_| key).map_err(|_| "not a private key")
+    };
+    if let Some(key) = state_file::read(path, "delete it, and try again", parse)? {
+        return Ok(key);
+    }
+    let (key, _) = new_key_and_csr()?;
+    private_file::replace(path, key.as_bytes()).map_err(|source| file_error(path, source))?;
+    Ok(key)
 }
 
 /// Creates the request for an existing key, for retrying an enrolment.

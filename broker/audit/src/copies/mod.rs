@@ -16,6 +16,7 @@ use selvedge_proto::relay::copies_server::{self, CopiesServer};
 use selvedge_proto::relay::{
     HeldReply, HeldRequest, HeldStream, RecordedReply, RecordedRequest, StoreReply, StoreRequest,
 };
+use selvedge_proto::state_file;
 use selvedge_storage::audit::{Copy, Options, Record as StoredRecord, Stored, StreamId, delete_copied_before, streams};
 use serde::{Deserialize, Serialize};
 use tonic::{Request, Response, Status};
@@ -53,7 +54,7 @@ impl Copies {
     /// Opens the copies next to a journal.
     pub fn open(journal: &Path) -> Arc<Self> {
         let root = journal.with_file_name(DIR);
-        let notes = std::fs::read(root.join(NOTES)).ok().and_then(|text| serde_json::from_slice(&text).ok());
+        let notes = state_file::or_report(state_file::json(&root.join(NOTES), state_file::REBUILT));
         Arc::new(Self { root, open: Mutex::default(), notes: Mutex::new(notes.unwrap_or_default()) })
     }
 

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 use selvedge_domain::rows::Receiver;
+use selvedge_proto::state_file;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -110,10 +111,11 @@ impl Rejected {
 
     /// The ranges that are neither resent nor dismissed.
     pub(super) fn ranges(&self, receiver: &Receiver) -> io::Result<Vec<Range>> {
-        match fs::metadata(self.lines_file(receiver)).and_then(|_| fs::read(self.ranges_file(receiver))) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-            bytes => Ok(serde_json::from_slice(&bytes?)?),
+        if !self.lines_file(receiver).try_exists()? {
+            return Ok(Vec::new());
         }
+        let cure = "import the `.jsonl` file next to it into the receiver, then delete both";
+        Ok(state_file::json(&self.ranges_file(receiver), cure).map_err(io::Error::other)?.unwrap_or_default())
     }
 
     pub(super) fn lines_file(&self, receiver: &Receiver) -> PathBuf {

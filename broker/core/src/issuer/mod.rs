@@ -79,6 +79,9 @@ pub enum Error {
         #[source]
         source: io::Error,
     },
+    /// A sealed file or its key is damaged or unreadable.
+    #[error(transparent)]
+    Stored(#[from] selvedge_proto::state_file::Error),
     /// The sealing key is missing, malformed or readable by others.
     #[error("sealing key `{name}`: {reason}")]
     SealKey {
@@ -219,23 +222,17 @@ impl Issuer {
 
     /// Opens the issuer sealed in `dir`.
     ///
-    /// **Errors**: [`Error::Missing`], [`Error::SealKey`], [`Error::Unseal`], [`Error::Bundle`].
+    /// **Errors**: [`Error::Missing`], [`Error::SealKey`], [`Error::Stored`], [`Error::Bundle`].
     pub fn open(dir: &Path, seal: &Seal) -> Result<Issuer, Error> {
-        let path = dir.join(FILE_NAME);
-        let sealed = seal::read_bounded(&path).map_err(|error| match error {
-            Error::File { source, .. } if source.kind() == io::ErrorKind::NotFound => {
-                Error::Missing(dir.display().to_string())
-            }
-            other => other,
-        })?;
-        let key = seal.key()?;
-        let (anchors, signers) = bundle::decode(&seal::open(&key, ON_DISK, &sealed)?)?;
+        let clear =
+            seal.read(&dir.join(FILE_NAME), ON_DISK)?.ok_or_else(|| Error::Missing(dir.display().to_string()))?;
+        let (anchors, signers) = bundle::decode(&clear)?;
         Issuer::new(anchors, signers, dir, seal)
     }
 
     /// Imports an issuer that another broker exported with [`Issuer::seal_for`] under `key`, and seals it in `dir`.
     ///
-    /// **Errors**: as [`Issuer::open`]; [`Error::Exists`] if `dir` has an issuer.
+    /// **Errors**: [`Error::Unseal`], [`Error::Bundle`]; [`Error::Exists`] if `dir` has an issuer.
     pub fn from_sealed(bytes: &[u8], key: &[u8; 32], dir: &Path, seal: &Seal) -> Result<Issuer, Error> {
         refuse_existing(dir)?;
         let (anchors, signers) = bundle::decode(&seal::open(key, IN_TRANSIT, bytes)?)?;

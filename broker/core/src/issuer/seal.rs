@@ -1,13 +1,13 @@
 //! Encrypts keys at rest and on their way to a joining broker.
 
-use std::fs::{DirBuilder, File};
-use std::io::{self, Read};
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::fs::DirBuilder;
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::rand;
-use selvedge_proto::{private_file, text_file};
+use selvedge_proto::{os, private_file, state_file, text_file};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
@@ -17,8 +17,6 @@ const MAGIC: &[u8; 8] = b"SLVGSEAL";
 const VERSION: u8 = 1;
 const HEADER_BYTES: usize = MAGIC.len() + 1;
 const KEY_BYTES: usize = 32;
-/// Maximum size of a sealed issuer in bytes.
-const SEALED_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Where to find the key that seals the issuer's keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,10 +72,11 @@ impl Seal {
 
     /// Reads what [`Seal::write`] wrote; `None` if the file does not exist.
     pub fn read(&self, path: &Path, purpose: &[u8]) -> Result<Option<Zeroizing<Vec<u8>>>, Error> {
-        match read_bounded(path) {
-            Ok(sealed) => open(&*self.key()?, purpose, &sealed).map(Some),
-            Err(Error::File { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
+        let cure = "restore it and its sealing key (`seal.key` by default) from a copy, or replace this broker";
+        let Some(sealed) = state_file::bytes(path, cure)? else { return Ok(None) };
+        match open(&*self.key()?, purpose, &sealed) {
+            Err(Error::Unseal(cause)) => Err(state_file::Error::damaged(path, &cause, cure).into()),
+            clear => clear.map(Some),
         }
     }
 }
@@ -124,14 +123,6 @@ pub fn open(key: &[u8; KEY_BYTES], purpose: &[u8], sealed: &[u8]) -> Result<Zero
     Ok(clear)
 }
 
-pub(super) fn read_bounded(path: &Path) -> Result<Zeroizing<Vec<u8>>, Error> {
-    let mut bytes = Zeroizing::new(Vec::new());
-    File::open(path)
-        .and_then(|file| file.take(SEALED_BYTES_MAX).read_to_end(&mut bytes))
-        .map_err(|source| file_error(path, source))?;
-    Ok(bytes)
-}
-
 pub(super) fn make_private_dir(path: &Path) -> Result<(), Error> {
     DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(|source| file_error(path, source))
 }
@@ -151,19 +142,17 @@ fn cipher(key: &[u8; KEY_BYTES]) -> Result<LessSafeKey, Error> {
 }
 
 fn key_of_file(path: &Path) -> Result<Zeroizing<[u8; KEY_BYTES]>, Error> {
-    let refuse = |reason| Error::SealKey { name: path.display().to_string(), reason };
-    let file = File::open(path).map_err(|source| file_error(path, source))?;
-    let mode = file.metadata().map_err(|source| file_error(path, source))?.permissions().mode();
-    if mode & 0o077 != 0 {
-        return Err(refuse("the file must be accessible only to its owner"));
+    let name = path.display().to_string();
+    if os::exposure(path).map_err(|source| file_error(path, source))?.is_some() {
+        return Err(Error::SealKey { name, reason: "the file must be accessible only to its owner" });
     }
-    let mut bytes = Zeroizing::new(Vec::with_capacity(256));
-    file.take(256).read_to_end(&mut bytes).map_err(|source| file_error(path, source))?;
-    if let Ok(key) = <[u8; KEY_BYTES]>::try_from(bytes.as_slice()) {
-        return Ok(Zeroizing::new(key));
-    }
-    let text = text_file::decode(&bytes).map(Zeroizing::new);
-    text.ok().and_then(|text| parse_hex(&text)).ok_or(refuse("neither 32 bytes nor 64 hexadecimal digits"))
+    let parse = |bytes: &[u8]| {
+        let from_text = || parse_hex(&Zeroizing::new(text_file::decode(bytes).ok()?));
+        let key = <[u8; KEY_BYTES]>::try_from(bytes).ok().map(Zeroizing::new).or_else(from_text);
+        key.ok_or("neither 32 bytes nor 64 hexadecimal digits")
+    };
+    let key = state_file::read(path, "restore it from a copy, or replace this broker", parse)?;
+    key.ok_or(Error::SealKey { name, reason: "the file does not exist" })
 }
 
 fn parse_hex(text: &str) -> Option<Zeroizing<[u8; KEY_BYTES]>> {

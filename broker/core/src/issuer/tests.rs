@@ -193,12 +193,12 @@ fn a_sealed_issuer_opens_with_its_key_and_no_key_is_stored_in_plain_text() {
     fs::write(&wrong, [1; 32]).unwrap();
     fs::set_permissions(&wrong, fs::Permissions::from_mode(0o600)).unwrap();
     let wrong_seal = Seal::File(wrong.clone());
-    assert!(matches!(Issuer::open(&at, &wrong_seal), Err(Error::Unseal(_))));
+    assert!(matches!(Issuer::open(&at, &wrong_seal), Err(Error::Stored(_))));
     fs::set_permissions(&wrong, fs::Permissions::from_mode(0o644)).unwrap();
     assert!(matches!(Issuer::open(&at, &wrong_seal), Err(Error::SealKey { .. })));
 
     fs::write(&path, &bytes[..bytes.len() - 1]).unwrap();
-    assert!(matches!(Issuer::open(&at, &created.seal), Err(Error::Unseal(_))));
+    assert!(matches!(Issuer::open(&at, &created.seal), Err(Error::Stored(_))));
 }
 
 #[test]

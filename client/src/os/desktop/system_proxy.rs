@@ -11,7 +11,7 @@ use std::process::{ChildStdin, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
-use selvedge_proto::{os, private_file};
+use selvedge_proto::{os, private_file, state_file};
 
 use crate::os::detach;
 use crate::os::pure::proxy_plan::{self, Plan};
@@ -120,12 +120,8 @@ impl Journal {
     }
 
     fn undo(&self) -> anyhow::Result<()> {
-        let bytes = match fs::read(&self.path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            bytes => bytes?,
-        };
-        let damaged = || format!("`{}` is damaged: check the proxy settings, then delete it", self.path.display());
-        let plan: Plan = serde_json::from_slice(&bytes).with_context(damaged)?;
+        let cure = "check the proxy settings, then delete it";
+        let Some(plan) = state_file::json::<Plan>(&self.path, cure)? else { return Ok(()) };
         for (scope, setting) in plan.undo(&proxy_settings::read()?) {
             proxy_settings::write(&scope, &setting)?;
         }

@@ -2,12 +2,12 @@
 //!
 //! The command leaves `trust.json` for the process that owns the state directory, so that the history has one writer.
 
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use futures::StreamExt as _;
-use selvedge_proto::https;
 use selvedge_proto::identity::{self, Authorities, Pin};
+use selvedge_proto::{https, state_file};
 use serde::{Deserialize, Serialize};
 use tracing::{debug, warn};
 
@@ -77,15 +77,13 @@ impl End {
     /// Applies what [`trust`] has left, if anything.
     pub(crate) fn take_manual_trust(&self) {
         let path = self.dir().join(FILE);
-        let bytes = match fs::read(&path) {
-            Ok(bytes) => bytes,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return,
+        let adopted = match state_file::json::<Accepted>(&path, "trust the fingerprint again") {
+            Ok(None) => return,
+            Ok(Some(it)) => self.adopt(&it.history, Some(it.pin)).map_err(|error| error.to_string()),
+            Err(error @ state_file::Error::Damaged { .. }) => Err(error.to_string()),
             // The command may be about to hand the file over to this account.
             Err(error) => return debug!(%error, "cannot read the trusted fingerprint; retrying"),
         };
-        let adopted = serde_json::from_slice::<Accepted>(&bytes)
-            .map_err(|error| error.to_string())
-            .and_then(|it| self.adopt(&it.history, Some(it.pin)).map_err(|error| error.to_string()));
         if let Err(error) = adopted {
             warn!(error, "cannot trust the given fingerprint: run the command again");
         }

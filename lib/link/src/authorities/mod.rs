@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use tracing::{debug, info, warn};
 
 pub use manual::{TrustError, trust};
-pub(crate) use stored::{Progress, Revision, load, settle};
+pub(crate) use stored::{Progress, Revision, settle};
 
 use crate::dial::Via;
 use crate::end::End;
@@ -63,7 +63,7 @@ pub fn replacement_of(dir: &Path, pin: Pin) -> Result<Option<Pin>, state::Error>
     let is_compromised = |history: &Authorities| {
         history.all.iter().any(|it| it.pin() == pin && history.standing(it.serial) == Standing::Compromised)
     };
-    Ok(load(dir)?.filter(is_compromised).map(|history| history.established().pin()))
+    Ok(Authorities::load(dir)?.filter(is_compromised).map(|history| history.established().pin()))
 }
 
 /// Returns true if a pin belongs to a machine's cluster. It may be from a rotation that the machine has missed.

@@ -2,9 +2,9 @@
 //! Earlier builds ignore both files.
 
 use std::path::Path;
-use std::{fs, io};
 
 use selvedge_proto::identity::{AUTHORITIES_FILE, Anchors, Authorities, Phase};
+use selvedge_proto::state_file;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
@@ -44,8 +44,8 @@ impl Progress {
     /// An unreadable acknowledgement only causes another renewal.
     pub(crate) fn open(dir: &Path, anchors: &Anchors, authority: u64) -> Self {
         let stored = anchors.authorities().as_ref().map(Revision::of);
-        let bytes = stored.and_then(|_| fs::read(dir.join(ACKNOWLEDGED_FILE)).ok());
-        let acknowledged = bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        let read = |_| state_file::or_report(state_file::json(&dir.join(ACKNOWLEDGED_FILE), state_file::REBUILT));
+        let acknowledged = stored.and_then(read);
         Self { authority, stored, acknowledged, is_unsaved: false }
     }
 
@@ -70,18 +70,6 @@ impl Progress {
             warn!(%error, "cannot record the renewal; it will be repeated at the next start");
         }
     }
-}
-
-/// A damaged history is an error: without it, the machine might trust a compromised authority again.
-pub(crate) fn load(dir: &Path) -> Result<Option<Authorities>, Error> {
-    let path = dir.join(AUTHORITIES_FILE);
-    Authorities::load(dir).map_err(|error| match error.kind() {
-        io::ErrorKind::InvalidData => Error::Malformed {
-            path: path.display().to_string(),
-            reason: format!("{error}; replace it with the output of `selvedge ca export --history`"),
-        },
-        _ => file_error(&path, error),
-    })
 }
 
 /// Stores the history that came with an enrolment, in place of an earlier enrolment's.

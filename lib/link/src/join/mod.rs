@@ -6,25 +6,23 @@
 
 mod token;
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use selvedge_proto::cause;
 use selvedge_proto::control::KnockKeys;
 use selvedge_proto::join::{Credential, JOIN_PATH, JoinRequest, LEAVE, LEAVE_PATH};
 use selvedge_proto::renewal::Renewal;
 use selvedge_proto::tls::{self, Identity};
+use selvedge_proto::{cause, state_file};
 use selvedge_types::Backoff;
 use selvedge_types::name::check_object;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{error, info, warn};
-use zeroize::Zeroizing;
 
 use crate::authorities::Revision;
 use crate::end::{End, stored_brokers};
@@ -98,9 +96,12 @@ struct JoinAnswer {
 
 impl Joined {
     /// None if the identity in the directory was enrolled with a secret.
-    pub(crate) fn load(dir: &Path, state: &State) -> Option<Self> {
-        let text = fs::read(dir.join(JOINED_FILE)).ok().filter(|_| state.secret_sha256 == JOINED_FILE)?;
-        serde_json::from_slice(&text).ok()
+    pub(crate) fn load(dir: &Path, state: &State) -> Result<Option<Self>, state_file::Error> {
+        if state.secret_sha256 == JOINED_FILE {
+            state_file::json(&dir.join(JOINED_FILE), state::CURE)
+        } else {
+            Ok(None)
+        }
     }
 }
 
@@ -160,11 +161,14 @@ async fn attempt(
     name: &str,
     dir: &Path,
 ) -> Result<State, Error> {
-    let mut key = key(dir, false)?;
+    // The cluster recognises this identity by its key.
+    let key_path = dir.join(KEY_FILE);
+    let mut key = tls::stored_key(&key_path)?;
     let JoinAnswer { enrolled, life_ms } = match exchange(server, settings, kind, name, &key, 0).await {
         // The directory has joined by another rule before, or as somebody else.
         Err(Error::Refused { status: 409, .. }) => {
-            key = self::key(dir, true)?;
+            state::remove(&key_path)?;
+            key = tls::stored_key(&key_path)?;
             exchange(server, settings, kind, name, &key, 0).await?
         }
         answer => answer?,
@@ -197,17 +201,6 @@ async fn exchange(
         )),
         error => error,
     })
-}
-
-/// The key by which the cluster recognises this identity; stored before it is used.
-fn key(dir: &Path, is_new: bool) -> Result<Zeroizing<String>, Error> {
-    let path = dir.join(KEY_FILE);
-    if let Some(key) = fs::read_to_string(&path).ok().filter(|_| !is_new) {
-        return Ok(Zeroizing::new(key));
-    }
-    let (key, _) = tls::new_key_and_csr()?;
-    write_private(&path, key.as_bytes())?;
-    Ok(key)
 }
 
 /// Renews an end's identity after a third of its life, for as long as the end runs.
@@ -248,7 +241,7 @@ pub(crate) async fn keep(end: Arc<End>, mut joined: Joined) {
 
 /// Returns the life of the renewed identity.
 pub(crate) async fn renew(end: &Arc<End>, joined: &Joined) -> Result<u64, Error> {
-    let (pin, key) = (end.anchors.pin(), key(end.dir(), false)?);
+    let (pin, key) = (end.anchors.pin(), tls::stored_key(&end.dir().join(KEY_FILE))?);
     let revision = end.stored_revision();
     let known = Revision::known(revision);
     let mut answer = Err(Error::NoCluster);
@@ -299,7 +292,6 @@ async fn tell_of_leaving(dir: &Path, state: &State) -> Result<(), Error> {
         }
     }
     answer?;
-    let path = dir.join(KEY_FILE);
-    fs::remove_file(&path).map_err(|source| state::Error::File { path: path.display().to_string(), source })?;
+    state::remove(&dir.join(KEY_FILE))?;
     Ok(State::forget(dir)?)
 }
