@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::fanotify::{EventFFlags, Fanotify, FanotifyEvent, InitFlags, MarkFlags, MaskFlags};
 use parking_lot::Mutex;
+use selvedge_proto::state_file;
 
 use super::process::{Image, Process, file_id};
 use super::script::{is_interpreter, script};
@@ -36,7 +37,7 @@ pub(super) struct Launches {
 impl Launches {
     pub(super) fn new(state: &Path) -> Self {
         let file = state.join("launches.json");
-        let stored = fs::read(&file).ok().and_then(|bytes| serde_json::from_slice::<Vec<_>>(&bytes).ok());
+        let stored = state_file::or_report(state_file::json::<Vec<_>>(&file, state_file::REBUILT));
         let known = Arc::<Mutex<HashMap<Image, PathBuf>>>::default();
         if let Err(error) = watch(known.clone()) {
             tracing::warn!(%error, "cannot monitor process starts; a script that changes its process title may be \

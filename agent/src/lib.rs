@@ -38,7 +38,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use prost::Message as _;
-use selvedge_domain::agent::{AlertKind, Rules, SiteRules};
+use selvedge_domain::agent::{AlertKind, Judge, Rules, SiteRules};
 use selvedge_link::end::End;
 use selvedge_link::service::{HealthPort, Service};
 use selvedge_link::state;
@@ -46,6 +46,7 @@ use selvedge_link::stream::{Event, Link};
 use selvedge_link::streams::Links;
 use selvedge_proto::control::{RulesTaken, from_end};
 use selvedge_proto::identity::Kind;
+use selvedge_proto::state_file;
 use tokio::sync::mpsc;
 use tokio::task::block_in_place;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
@@ -55,6 +56,7 @@ use tracing::{info, warn};
 pub use config::Config;
 pub use standby::standby;
 
+use config::OnFailure;
 use filter::{Filter, retrying};
 use role::AgentRole;
 use standby::Standby;
@@ -103,20 +105,35 @@ struct Agent {
 pub async fn run(service: Service) -> Result<(), Error> {
     let config = Config::load(&service.file)?;
     need_root()?;
-    let end = End::open(&config.state, config.via.clone())?;
+    let end = End::open(&config.state, config.via.clone());
+    if let Err(state::Error::Stored(_)) = end {
+        retrying(close_if_enforced(&config));
+    }
+    let end = end?;
     if end.spiffe.kind() != Kind::Agent {
         return Err(Error::Config(format!("`{}` is not an agent's state directory", config.state.display())));
     }
     // The host must be filtered even before it has this address, and whoever has taken the port.
     let health = config.health.map_or(HealthPort::None, HealthPort::WhenPossible);
     let stored = Stored::new(&config.state);
-    let rules = stored.rules().filter(|rules| rules.agent.to_string() == end.spiffe.id()).unwrap_or_default();
-    stored.save_rules(&rules)?;
-    let has_died = stored.pid().is_some();
+    let loaded = stored.rules();
+    let rules = match &loaded {
+        Ok(Some(rules)) if rules.agent.to_string() == end.spiffe.id() => rules.clone(),
+        // The standby must not enforce those of an earlier enrolment.
+        Ok(_) => stored.save_rules(&Rules::default()).map(|()| Rules::default())?,
+        // The file stays until a broker's rules replace it, so the standby and the next start fall back too.
+        Err(error) => stored::fallback(error, config.on_failure),
+    };
+    let pid = stored.pid();
+    let has_died = !matches!(pid, Ok(None));
+    state_file::or_report(pid);
     stored.save_pid()?;
     let started = block_in_place(|| Filter::start(config.clone(), rules.clone()));
     let filter = started.inspect_err(|_| drop((!has_died).then(|| stored.remove_pid())))?;
     let (guard, mut standby) = (filter.guard.clone(), Standby::start(&filter.guard.config.load())?);
+    if let Some(error) = loaded.err() {
+        guard.alert(AlertKind::RulesRemoved, &error.to_string());
+    }
     if has_died {
         guard.alert(AlertKind::Died, "the agent's previous run ended unexpectedly");
     }
@@ -178,6 +195,16 @@ pub async fn run(service: Service) -> Result<(), Error> {
     Ok(())
 }
 
+/// An agent that cannot start because of a damaged file leaves its host as a crash would, not open.
+fn close_if_enforced(config: &Config) -> io::Result<()> {
+    let judge = Judge::new(Stored::new(&config.state).rules_or_fallback(config.on_failure));
+    if config.on_failure == OnFailure::Pass || judge.enforced(u64::MAX).is_empty() {
+        return Ok(());
+    }
+    warn!("new connections are allowed only on essential ports; `selvedge agent restore` opens this host");
+    firewall::install(&config.essentials, false)
+}
+
 /// Lets all connections pass on a host whose agent has died: removes the firewall rules and ends the standby.
 ///
 /// **Errors** if the agent is running, or the host does not permit it.
@@ -188,7 +215,7 @@ pub fn restore(config: &Config) -> Result<(), Error> {
         std::fs::read(format!("/proc/{pid}/cmdline"))
             .is_ok_and(|line| memchr::memmem::find(&line, b"agent\0run\0").is_some())
     };
-    if stored.pid().is_some_and(is_agent) {
+    if state_file::or_report(stored.pid()).is_some_and(is_agent) {
         return Err(Error::Machine("the agent is running; stopping it removes its firewall rules".to_owned()));
     }
     stored.remove_pid()?;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use selvedge_domain::agent::Program;
+use selvedge_proto::state_file;
 
 use super::files::{Hasher, Root, through};
 use super::launches::{Launches, in_command_line};
@@ -37,7 +38,7 @@ pub(super) struct Programs {
 impl Programs {
     pub(super) fn new(state: &Path) -> Self {
         let intact_file = state.join("packaged.json");
-        let intact = fs::read(&intact_file).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        let intact = state_file::or_report(state_file::json(&intact_file, state_file::REBUILT));
         Self {
             hasher: Hasher::default(),
             packages: Packages::default(),

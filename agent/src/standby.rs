@@ -62,10 +62,11 @@ pub fn standby(file: &Path) -> Result<(), Error> {
     let config =
         Config::of_standby(file, &std::env::var(SETTINGS).map_err(|_| not_started())?).map_err(Error::Config)?;
     let (stored, agent) = (Stored::new(&config.state), getppid());
-    let Some(agent) = agent.filter(|pid| stored.pid() == Some(pid.as_raw_nonzero().get() as u32)) else {
+    let Some(agent) = agent.filter(|pid| stored.pid().ok() == Some(Some(pid.as_raw_nonzero().get() as u32))) else {
         return Err(not_started());
     };
-    let is_wanted = || stored.pid() == Some(agent.as_raw_nonzero().get() as u32);
+    // A damaged file is no sign of a new agent.
+    let is_wanted = || stored.pid().ok().is_none_or(|pid| pid == Some(agent.as_raw_nonzero().get() as u32));
     let (alive, signs) = mpsc::sync_channel(1);
     std::thread::spawn(move || while io::stdin().read_exact(&mut [0]).is_ok() && alive.send(()).is_ok() {});
     // Counted rather than timed: if the whole host was frozen, the agent has missed only one.
@@ -81,7 +82,7 @@ pub fn standby(file: &Path) -> Result<(), Error> {
             kill_process(agent, Signal::KILL).map_err(io::Error::from)?;
         }
     }
-    let rules = stored.rules().unwrap_or_default();
+    let rules = stored.rules_or_fallback(config.on_failure);
     if config.on_failure == OnFailure::Pass || Judge::new(rules.clone()).enforced(now_ms()).is_empty() {
         warn!("the agent has died; all connections are allowed until it starts again");
         return Ok(());
