@@ -14,8 +14,8 @@ use selvedge_domain::State;
 use selvedge_domain::command::PutBroker;
 use selvedge_domain::decide::{BeginEpoch, Beyond};
 use selvedge_domain::rows::{BrokerRole, Ca, KeyShare, SecretKey};
-use selvedge_proto::identity;
 use selvedge_proto::tls::{self, Identity};
+use selvedge_proto::{identity, state_file};
 use selvedge_storage::DataDir;
 use selvedge_storage::audit::{self, Journal, StreamId};
 
@@ -176,13 +176,13 @@ fn copy_totals(from: &Path, to: &Path) -> std::io::Result<()> {
     File::open(to)?.sync_all()
 }
 
-/// The public recovery key of an earlier broker, so that backups continue.
+/// The public recovery key of an earlier broker, so that backups continue. A damaged one must not stop a restore.
 fn recovery_key(options: &Options, survivors: &[Survivor]) -> Option<PublicKey> {
     if let From::Backup(backup) = &options.from {
-        return PublicKey::load(&backup.dir);
+        return state_file::or_report(PublicKey::load(&backup.dir));
     }
     let mut dirs = survivors.iter().map(|survivor| &survivor.path).chain(&options.issuer);
-    dirs.find_map(|dir| PublicKey::load(&dir.join("node")))
+    dirs.find_map(|dir| state_file::or_report(PublicKey::load(&dir.join("node"))))
 }
 
 /// Writes the first record of the epoch's first broker.

@@ -14,6 +14,9 @@ pub struct BackupStatus {
     pub enabled: bool,
     /// The public recovery key, hexadecimal; without one, no backups are written.
     pub public_key: Option<String>,
+    /// Why the broker's copy of that key is damaged or unreadable; `public_key` is then null.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_error: Option<String>,
     /// Age and location of the last backup, or why there is none; null unless enabled.
     pub summary: Option<String>,
 }

@@ -1,12 +1,12 @@
 //! The recovery key: brokers have its public half, and only the operator has the file that decrypts backups.
 
 use std::path::Path;
-use std::{fmt, fs, io};
+use std::{fmt, io};
 
 use rustls::crypto::aws_lc_rs::hpke::DH_KEM_X25519_HKDF_SHA256_AES_256 as HPKE;
 use rustls::crypto::hpke::{Hpke as _, HpkePrivateKey, HpkePublicKey};
-use selvedge_proto::identity::Pin;
-use selvedge_proto::{private_file, text_file};
+use selvedge_proto::identity::{Pin, sha256};
+use selvedge_proto::{private_file, state_file, text_file};
 use zeroize::Zeroizing;
 
 use super::Error;
@@ -31,11 +31,18 @@ impl PublicKey {
         Some(Self { bytes, emergency: 0 })
     }
 
-    /// Reads the key in a directory; `None` if it is missing or damaged.
-    pub fn load(node_dir: &Path) -> Option<Self> {
-        let text = fs::read_to_string(node_dir.join(PUBLIC_FILE)).ok()?;
-        let Some((key, emergency)) = text.trim().split_once(':') else { return Self::parse(&text) };
-        Some(Self { emergency: emergency.parse().ok()?, ..Self::parse(key)? })
+    /// Reads the key in a directory; `None` if there is none.
+    pub fn load(node_dir: &Path) -> Result<Option<Self>, state_file::Error> {
+        let parse = |bytes: &[u8]| {
+            let text = str::from_utf8(bytes).ok()?.trim();
+            let (key, emergency) = text.split_once(':').unwrap_or((text, "0"));
+            let key = Self { emergency: emergency.parse().ok()?, ..Self::parse(key)? };
+            // Earlier builds wrote only lower case.
+            let expected = key.file_text();
+            (text == expected || text == expected.to_ascii_lowercase()).then_some(key)
+        };
+        let cure = "run `selvedge backup init`, with `--rotate` if no other broker has the key";
+        state_file::read(&node_dir.join(PUBLIC_FILE), cure, |bytes| parse(bytes).ok_or("not a valid public key"))
     }
 
     /// Makes this the key of a broker. **Durability**: on disk when it returns.
@@ -43,8 +50,13 @@ impl PublicKey {
         private_file::replace(&node_dir.join(PUBLIC_FILE), self.file_text().as_bytes())
     }
 
+    /// A changed digit would be another valid key, whose backups nobody can decrypt. So the case of the letters is a
+    /// checksum, which earlier builds ignore.
     pub(super) fn file_text(&self) -> String {
-        if self.emergency == 0 { self.to_string() } else { format!("{self}:{}", self.emergency) }
+        let text = if self.emergency == 0 { self.to_string() } else { format!("{self}:{}", self.emergency) };
+        let checksum = sha256(text.as_bytes());
+        let bits = checksum.iter().flat_map(|byte| (0..8).map(move |bit| (byte >> bit) & 1 == 1));
+        text.chars().zip(bits).map(|(digit, is_set)| if is_set { digit.to_ascii_uppercase() } else { digit }).collect()
     }
 }
 

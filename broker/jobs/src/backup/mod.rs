@@ -53,6 +53,9 @@ pub enum Error {
     /// The broker has nothing to encrypt to.
     #[error("this broker has no recovery key: run `selvedge backup init`")]
     NoKey,
+    /// The broker's copy of the public key is damaged or unreadable.
+    #[error(transparent)]
+    Key(#[from] selvedge_proto::state_file::Error),
     /// Earlier backups may have revocations that the state has lost.
     #[error("{}: {}", rolled_back::CAUSE, rolled_back::CURE)]
     RolledBack,
@@ -193,8 +196,18 @@ impl Backups {
     }
 
     /// Ignores a key from before an emergency rotation: the thief may have copied or chosen it.
-    pub fn key(&self, state: &State) -> Option<PublicKey> {
-        PublicKey::load(&self.source.node_dir).filter(|key| key.emergency >= last_emergency(state))
+    pub fn load_key(&self, state: &State) -> Result<PublicKey, Error> {
+        PublicKey::load(&self.source.node_dir)?.filter(|key| key.emergency >= last_emergency(state)).ok_or(Error::NoKey)
+    }
+
+    #[cfg(test)]
+    fn key(&self, state: &State) -> Option<PublicKey> {
+        self.load_key(state).ok()
+    }
+
+    /// A damaged key counts: its backups must fail, not be skipped.
+    pub fn has_key(&self, state: &State) -> bool {
+        !matches!(self.load_key(state), Err(Error::NoKey))
     }
 
     /// Stores the key that later backups are encrypted to.
@@ -210,11 +223,18 @@ impl Backups {
 
     /// How the backups are doing.
     pub fn report(&self, context: &JobsContext) -> Report {
-        let has_key = self.key(&context.cluster.state()).is_some();
-        if !has_key && PublicKey::load(&self.source.node_dir).is_some() {
-            return Report::of_withdrawn_key(&self.source.broker);
-        }
-        self.known.lock().report(&self.source, has_key, context.cluster.now_ms(), self.started.elapsed())
+        let mut known = self.known.lock().clone();
+        let has_key = match self.load_key(&context.cluster.state()) {
+            Err(Error::NoKey) if matches!(PublicKey::load(&self.source.node_dir), Ok(Some(_))) => {
+                return Report::of_withdrawn_key(&self.source.broker);
+            }
+            Err(Error::NoKey) => false,
+            key => {
+                known.failure = key.err().map(|error| error.to_string()).or(known.failure);
+                true
+            }
+        };
+        known.report(&self.source, has_key, context.cluster.now_ms(), self.started.elapsed())
     }
 
     /// Asks the storage. Oldest first.
@@ -237,7 +257,9 @@ impl Backups {
 
     /// Writes a backup, then deletes expired ones. **Cancel safety**: the work goes on.
     pub async fn create(self: Arc<Self>, context: Arc<JobsContext>) -> Result<BackupFile, Error> {
-        self.key(&context.cluster.state()).ok_or(Error::NoKey)?;
+        if !self.has_key(&context.cluster.state()) {
+            return Err(Error::NoKey);
+        }
         if context.cluster.state().rolled_back_ms().is_some() {
             return Err(Error::RolledBack);
         }
@@ -269,7 +291,7 @@ impl Backups {
             if last_check.is_some_and(|(at, checked)| checked == revision && at.elapsed() < CHECK_INTERVAL) {
                 continue;
             }
-            let has_key = self.key(&context.cluster.state()).is_some();
+            let has_key = self.has_key(&context.cluster.state());
             let is_due = has_key && self.is_due(&context).await;
             // The cause is logged, and reported by `health`.
             let is_failing = is_due && self.clone().create(context.clone()).await.is_err();
@@ -284,7 +306,7 @@ impl Backups {
     async fn is_due(&self, context: &JobsContext) -> bool {
         let _no_writer = self.writing.lock().await;
         let Ok(files) = self.list().await else { return true };
-        let has_failed = self.known.lock().failure.is_some();
+        let has_failed = self.known.lock().failure.is_some() || self.load_key(&context.cluster.state()).is_err();
         let now_ms = context.cluster.now_ms();
         // Machines refuse a restored CA that they have dropped. The first revision only publishes the existing one.
         let changed = context.cluster.state().ca().filter(|ca| ca.revision > 1 && ca.changed_ms <= now_ms);
@@ -318,7 +340,7 @@ impl Backups {
         }
         let time_ms = context.cluster.now_ms();
         let revision = context.cluster.state().ca_revision();
-        let key = self.key(&context.cluster.state()).ok_or(Error::NoKey)?;
+        let key = self.load_key(&context.cluster.state())?;
         save_state(context, &staging).await.map_err(Error::file("save the state in", &staging))?;
         let this = self.clone();
         let shared = context.clone();

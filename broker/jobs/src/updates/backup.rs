@@ -16,10 +16,10 @@ const FAILURE_DELAY: Duration = Duration::from_secs(60);
 
 /// Checks that this broker can write the backup.
 pub fn check_backup(context: &JobsContext) -> Result<(), Problem> {
-    let cause = match context.backups.get() {
-        Some(backups) if backups.key(&context.cluster.state()).is_some() => return Ok(()),
-        Some(_) => "this broker has no recovery key: run `selvedge backup init`",
-        None => "this broker writes none: send the request to an issuer that has backups enabled",
+    let cause = match context.backups.get().map(|backups| backups.load_key(&context.cluster.state())) {
+        Some(Ok(_)) => return Ok(()),
+        Some(Err(error)) => error.to_string(),
+        None => "this broker writes none: send the request to an issuer that has backups enabled".to_owned(),
     };
     Err(Problem::conflict(format!("brokers are updated after a backup, but {cause}, or add `--without-backup`")))
 }
@@ -31,7 +31,7 @@ pub async fn back_up_on_request(context: Arc<JobsContext>) {
         jobs::pause(POLL_INTERVAL).await;
         let Some(backups) = context.backups.get() else { continue };
         let requested_ms = context.cluster.state().update_plan(UpdateGroup::BROKERS).backup_requested_ms;
-        if requested_ms == 0 || check_backup(context).is_err() {
+        if requested_ms == 0 || !backups.has_key(&context.cluster.state()) {
             continue;
         }
         let step = match backups.clone().create(context.clone()).await {

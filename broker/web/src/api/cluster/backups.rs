@@ -67,7 +67,7 @@ pub(crate) async fn set_key(
 
 /// Writes a backup of the current cluster version, if this broker has a recovery key.
 pub(crate) async fn before_finalising(context: &Arc<Context>, caller: &Caller) -> Result<(), Problem> {
-    if context.jobs.backups.get().is_none_or(|backups| backups.key(&context.cluster.state()).is_none()) {
+    if context.jobs.backups.get().is_none_or(|backups| !backups.has_key(&context.cluster.state())) {
         return Ok(());
     }
     create_audited(context, caller).await.map(drop).map_err(|problem| {
@@ -88,11 +88,13 @@ async fn create_audited(context: &Arc<Context>, caller: &Caller) -> Result<Backu
 
 fn status_of(context: &Context) -> BackupStatus {
     let backups = context.jobs.backups.get();
+    let key = backups.map(|backups| backups.load_key(&context.cluster.state()));
     BackupStatus {
         broker: context.cluster.state().broker(context.cluster.node()).map(|row| row.name).unwrap_or_default(),
         fingerprint: context.anchors.pin().to_string(),
         enabled: backups.is_some(),
-        public_key: backups.and_then(|backups| backups.key(&context.cluster.state())).map(|key| key.to_string()),
+        key_error: if let Some(Err(Error::Key(error))) = &key { Some(error.to_string()) } else { None },
+        public_key: key.and_then(Result::ok).map(|key| key.to_string()),
         summary: backups.map(|backups| backups.report(&context.jobs).summary),
     }
 }
