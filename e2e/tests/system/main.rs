@@ -76,6 +76,7 @@ mod setup;
 mod site;
 mod spare_hops;
 mod splunk;
+mod state_files;
 mod streams;
 mod survival;
 mod surviving_programs;
