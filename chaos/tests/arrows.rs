@@ -10,7 +10,7 @@ use std::process::Command;
 /// tests and build scripts too.
 const ARROWS: [(&str, &[&str]); 36] = [
     ("lib/types", &[]),
-    ("proto", &[]),
+    ("proto", &["lib/types"]),
     ("lib/acme", &["proto", "lib/types"]),
     ("lib/update", &["proto", "lib/types"]),
     ("domain", &["lib/types"]),

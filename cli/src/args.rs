@@ -8,7 +8,7 @@ use selvedge_proto::identity::Pin;
 
 use crate::api::Read;
 use crate::command::audit::{self, channel, events, flows, receiver};
-use crate::command::cluster::{self, backup, broker, health};
+use crate::command::cluster::{self, backup, broker};
 use crate::command::machines::{
     agent, connector, device, gateway, join_rule, kubernetes, portal, revoke, session, workload,
 };
@@ -19,7 +19,7 @@ use crate::command::{context, status};
 #[cfg(feature = "broker")]
 use crate::command::cluster::{chaos, config};
 use crate::context::{Context, Contexts, Token};
-use crate::{hint, install, telemetry};
+use crate::{hint, install, output, telemetry};
 
 const EXIT_CODES: &str = "\
 Examples:
@@ -154,7 +154,8 @@ pub enum Command {
     #[command(subcommand)]
     Config(config::Command),
     /// List problems and how to fix them; exits with 1 if there are any
-    Health(health::Args),
+    #[command(arg = output::json_flag())]
+    Health,
     /// Create, list and verify encrypted backups
     #[command(subcommand, alias = "backups")]
     Backup(backup::Command),

@@ -82,17 +82,15 @@ named! {
 
 /// The arguments of `show`.
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct Show {
     /// Name or ID
     pub name: String,
-    /// Print JSON
-    #[arg(long)]
-    pub json: bool,
 }
 
 impl Show {
     pub async fn run<T: Named>(self, global: &Global) -> anyhow::Result<ExitCode> {
-        output::details(&find::<T>(&command::client(global)?, &self.name).await?, self.json)?;
+        output::details(&find::<T>(&command::client(global)?, &self.name).await?)?;
         Ok(ExitCode::SUCCESS)
     }
 }

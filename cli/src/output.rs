@@ -8,7 +8,9 @@ use selvedge_domain::{printable, words};
 use serde::Serialize;
 use serde_json::Value;
 
-pub use selvedge_client::terminal::output::{Hinted, chain, clean, clean_lines, json, line, moment, print, result};
+pub use selvedge_client::terminal::output::{
+    Hinted, chain, clean, clean_lines, is_json, json, json_flag, line, moment, print, result,
+};
 pub use selvedge_domain::words::{some_of, with_names};
 
 /// Formats a value from the API for a table or a sentence, on one line.
@@ -50,14 +52,13 @@ pub fn list<T: List>(
     answer: &Verbatim<T>,
     headers: &[&str],
     row: impl Fn(&T::Row) -> Vec<String>,
-    as_json: bool,
 ) -> anyhow::Result<()> {
-    if as_json { json(answer) } else { table(headers, answer.rows().iter().map(row)) }
+    if is_json() { json(answer) } else { table(headers, answer.rows().iter().map(row)) }
 }
 
 /// Prints one object from the API: as JSON, or with a line for each field that has a value.
-pub fn details(object: &impl Serialize, as_json: bool) -> anyhow::Result<()> {
-    if as_json {
+pub fn details(object: &impl Serialize) -> anyhow::Result<()> {
+    if is_json() {
         return json(object);
     }
     let fields = labelled(&serde_json::json!(object));

@@ -16,6 +16,7 @@ use prost::Message as _;
 use selvedge_domain::command::{COMMAND_BYTES_MAX, layout_since};
 use selvedge_domain::{Actor, ActorKind, Body, Command, Credential, Outcome, Rejected, RejectedCode};
 use selvedge_proto::peer as wire;
+use selvedge_types::span;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 use tonic::Request;
@@ -369,7 +370,7 @@ fn refuse_rescue(core: &Core, command: &Command) -> Option<Answer> {
     let Some(median_ms) = median else { return Some(Answer::Busy) };
     let off_ms = boottime_ms.saturating_add_signed(median_ms).abs_diff(rewind.to_ms);
     (off_ms > CLOCK_OFFSET_MS_MAX).then(|| {
-        let off = selvedge_proto::cause::rounded(off_ms / 1_000);
+        let off = span(off_ms);
         refused(format!("this broker's clock differs from the other voters' by {off}: correct the clocks first"))
     })
 }

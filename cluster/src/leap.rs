@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use selvedge_proto::cause::rounded;
+use selvedge_types::span;
 
 use crate::clock::Clock;
 use crate::config::Preset;
@@ -55,7 +55,7 @@ impl Leap {
         tracing::warn!(
             code = Skew::CODE,
             "this machine's clock is {} ahead of the last log entry; unless the broker was down that long, correct it",
-            rounded(leap.to_ms.saturating_sub(last_ms) / 1_000)
+            span(leap.to_ms.saturating_sub(last_ms))
         );
         leap.write(&path);
         leap

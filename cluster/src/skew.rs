@@ -1,6 +1,6 @@
 //! Describes a difference between cluster time and a broker's clock, for the log, `health` and `doctor`.
 
-use selvedge_proto::cause::rounded;
+use selvedge_types::span;
 
 /// Smaller differences pass by themselves.
 const TOLERATED_MS: u64 = 60_000;
@@ -30,7 +30,7 @@ impl Skew {
             Self::Ahead(by_ms) => (by_ms, "ahead of"),
             Self::Behind(by_ms) => (by_ms, "behind"),
         };
-        format!("cluster time is {} {direction} the clock of broker `{broker}`", rounded(by_ms / 1_000))
+        format!("cluster time is {} {direction} the clock of broker `{broker}`", span(by_ms))
     }
 
     /// Says what to do.

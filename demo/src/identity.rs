@@ -18,6 +18,7 @@ use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue, LOCATION};
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
+use selvedge_types::printable::attribute_value;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
@@ -147,7 +148,10 @@ impl Shared {
         }
         let Some(user) = asked.get("user").filter(|user| self.users.iter().any(|(known, _)| known == user)) else {
             let link = |(user, name): &(&str, &str)| {
-                format!("<a href=\"/authorize?{}&amp;user={user}\">{name}<small>{user}</small></a>", escaped(query))
+                format!(
+                    "<a href=\"/authorize?{}&amp;user={user}\">{name}<small>{user}</small></a>",
+                    attribute_value(query)
+                )
             };
             let links: String = self.users.iter().map(link).collect();
             return page(StatusCode::OK, "Choose an account", &links);
@@ -233,10 +237,6 @@ fn page(status: StatusCode, heading: &str, content: &str) -> Response<Full<Bytes
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
     response
-}
-
-fn escaped(text: &str) -> String {
-    text.replace('&', "&amp;").replace('"', "&quot;").replace('<', "&lt;")
 }
 
 /// Decodes form fields.

@@ -4,6 +4,7 @@ mod change;
 mod fields;
 
 pub use fields::{field, label};
+pub use selvedge_types::span;
 pub use selvedge_types::target::{InvalidTarget, host_and_port};
 use serde_json::Value;
 
@@ -99,7 +100,7 @@ pub fn sentence(record: &Value, names: &Value) -> String {
             format!("session {} ended ({}): {}", text("/session"), text("/why"), bytes())
         }
         "session.close" => {
-            let after = duration(number("/duration_ms"));
+            let after = span(number("/duration_ms"));
             format!("{} disconnected from {} after {after} ({}): {}", who(), target(), why("/why"), bytes())
         }
         "session.denied" => {
@@ -154,7 +155,7 @@ pub fn sentence(record: &Value, names: &Value) -> String {
         }
         "journal.gap" => {
             let (lost, refused) = (number("/lost"), number("/refused"));
-            let lasted = duration(number("/until_ms").saturating_sub(number("/since_ms")));
+            let lasted = span(number("/until_ms").saturating_sub(number("/since_ms")));
             format!(
                 "the audit log could not be written for {lasted}: {lost} records lost, {refused} requests \
                  rejected ({})",
@@ -205,16 +206,6 @@ pub fn size(bytes: u64) -> String {
         (size, unit) = (size / 1_000.0, unit + 1);
     }
     if unit == 0 { format!("{bytes} B") } else { format!("{size:.1} {}", units[unit]) }
-}
-
-/// Formats a span of time.
-pub fn duration(ms: u64) -> String {
-    match ms / 1_000 {
-        0 => format!("{ms} ms"),
-        s @ 1..60 => format!("{s} s"),
-        s @ 60..3_600 => format!("{} min", s / 60),
-        s => format!("{} h {} min", s / 3_600, s / 60 % 60),
-    }
 }
 
 #[cfg(test)]

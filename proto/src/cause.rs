@@ -7,6 +7,7 @@ use std::error::Error;
 use std::io;
 
 use rustls::{AlertDescription, CertificateError, InconsistentKeys, InvalidMessage};
+use selvedge_types::span;
 use tonic::Status;
 
 /// How wrappers start whose type is private, or hidden behind `#[error(transparent)]`.
@@ -216,22 +217,11 @@ pub(crate) fn certificate_problem(error: &webpki::Error) -> String {
 }
 
 pub(crate) fn expired(ago_s: u64) -> String {
-    format!("expired {} ago: renew it, or check the clocks", rounded(ago_s))
+    format!("expired {} ago: renew it, or check the clocks", span(ago_s.saturating_mul(1_000)))
 }
 
 pub(crate) fn not_yet_valid(wait_s: u64) -> String {
-    format!("is not valid for another {}: check the clocks", rounded(wait_s))
-}
-
-/// Formats a number of seconds in the largest unit that suits it.
-pub fn rounded(seconds: u64) -> String {
-    let count = |unit: u64| seconds.saturating_add(unit / 2) / unit;
-    match seconds {
-        0..120 => format!("{seconds} s"),
-        120..6_000 => format!("{} min", count(60)),
-        6_000..172_800 => format!("{} h", count(3_600)),
-        _ => format!("{} days", count(86_400)),
-    }
+    format!("is not valid for another {}: check the clocks", span(wait_s.saturating_mul(1_000)))
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 //!
 //! **Invariant:** lines are shown as plain text, so that they cannot mention a channel or imitate the message's link.
 
+use selvedge_types::printable::element_text;
 use serde_json::{Value, json};
 
 /// The one link of a message. It is not escaped, and must not contain users' text.
@@ -15,7 +16,7 @@ pub struct Link {
 
 /// The body for a Slack webhook. The first line is the title; none may be empty or contain control characters.
 pub fn slack(lines: &[String], link: Option<&Link>) -> Value {
-    let escaped = || lines.iter().map(|line| line.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;"));
+    let escaped = || lines.iter().map(|line| element_text(line));
     let section = |text: Value| json!({ "type": "section", "text": text });
     let mut blocks: Vec<Value> =
         escaped().map(|line| section(json!({ "type": "plain_text", "text": line, "emoji": false }))).collect();

@@ -4,9 +4,10 @@ use axum::response::Response;
 use selvedge_api::agents::{AgentList, AgentView, ModeView};
 use selvedge_broker_web::ask::Refused;
 use selvedge_domain::Permission;
+use selvedge_domain::words::span;
 
 use crate::act::Act;
-use crate::frame::{Frame, count, link, sentence, span};
+use crate::frame::{Frame, count, link, sentence};
 use crate::input::Query;
 use crate::listing::{self, Row, Search, Table};
 use crate::visitor::{RefusalPage as _, Visitor};

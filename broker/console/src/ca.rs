@@ -6,9 +6,10 @@ use axum::response::Response;
 use selvedge_api::ca::{CaPhase, CaStatus};
 use selvedge_broker_web::ask::Refused;
 use selvedge_domain::Permission;
+use selvedge_domain::words::span;
 
 use crate::act::Act;
-use crate::frame::{Frame, moment, sentence, show, span};
+use crate::frame::{Frame, moment, sentence, show};
 use crate::visitor::{RefusalPage as _, Visitor};
 
 pub(super) const PATH: &str = "/console/ca";

@@ -5,6 +5,7 @@ use askama::filters::HtmlSafe;
 use selvedge_api::activity::{Activity, ActivityQuery, Period, Step};
 use selvedge_broker_web::api::activity;
 use selvedge_broker_web::ask::{Ask, Refused};
+use selvedge_domain::words::span;
 
 use crate::frame::{count, link};
 
@@ -97,7 +98,7 @@ impl Charts {
 
     fn counted(&self, name: &'static str, noun: &'static str, figure: fn(&Step) -> u64) -> Panel {
         let (highest, bars) = self.bars(|it| (figure(it), 0, count(figure(it) as usize, noun)));
-        let scale = format!("up to {} in {}", grouped(highest), crate::frame::span(self.activity.step_ms));
+        let scale = format!("up to {} in {}", grouped(highest), span(self.activity.step_ms));
         let total = grouped(figure(&self.activity.total));
         Panel { name, class: noun, total, scale: if highest == 0 { String::new() } else { scale }, bars }
     }

@@ -10,9 +10,10 @@ use selvedge_api::backups::BackupStatus;
 use selvedge_api::cluster::{BrokerView, ClusterView};
 use selvedge_broker_web::Context;
 use selvedge_domain::Permission;
+use selvedge_domain::words::span;
 
 use super::act::Act;
-use super::frame::{Frame, count, sentence, show, span, stopped};
+use super::frame::{Frame, count, sentence, show, stopped};
 use super::visitor::{RefusalPage as _, Visitor};
 
 /// Log entries that a broker may lack without being late.

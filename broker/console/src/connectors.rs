@@ -12,10 +12,11 @@ use selvedge_api::machines::{
 };
 use selvedge_api::sessions::{SessionList, SessionView};
 use selvedge_broker_web::Context;
-use selvedge_domain::{Permission, words};
+use selvedge_domain::Permission;
+use selvedge_domain::words::{self, span};
 
 use super::act::Act;
-use super::frame::{Frame, When, count, show, span};
+use super::frame::{Frame, When, count, show};
 use super::visitor::{RefusalPage as _, Visitor};
 
 const PATH: &str = "/console/connectors";

@@ -6,9 +6,10 @@ use selvedge_api::enrolment::KeyList;
 use selvedge_api::portal_tokens::PortalTokenList;
 use selvedge_broker_web::ask::Refused;
 use selvedge_domain::Permission;
+use selvedge_domain::words::span;
 
 use crate::act::Act;
-use crate::frame::{Frame, span};
+use crate::frame::Frame;
 use crate::input::Query;
 use crate::listing::{self, Row, Search, Table};
 use crate::tasks;

@@ -11,11 +11,11 @@ use selvedge_broker_web::ask::{Ask, Refused};
 use selvedge_domain::Permission;
 use selvedge_domain::device::is_recent;
 use selvedge_domain::spec::Kind;
-use selvedge_domain::words::some_of;
+use selvedge_domain::words::{some_of, span};
 use serde::Deserialize;
 
 use crate::act::Act;
-use crate::frame::{Frame, count, link, moment, plain, quoted, sentence, show, span, stopped};
+use crate::frame::{Frame, count, link, moment, plain, quoted, sentence, show, stopped};
 use crate::input::Query;
 use crate::listing::{self, Row, Search, Table};
 use crate::objects;

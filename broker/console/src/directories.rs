@@ -12,12 +12,13 @@ use selvedge_api::audit::{AuditLine, FoundList};
 use selvedge_api::record::AdminChange;
 use selvedge_broker_web::Context;
 use selvedge_broker_web::ask::Refused;
+use selvedge_domain::words::span;
 
 use super::act::Act;
 use super::attention::DAY_MS;
 use super::audit::admin_changes;
 use super::directory_sync::LastRun;
-use super::frame::{Frame, When, count, link, plain, show, span};
+use super::frame::{Frame, When, count, link, plain, show};
 use super::guides::Topic;
 use super::visitor::{RefusalPage as _, Visitor};
 

@@ -7,10 +7,11 @@ use selvedge_api::access::DirectoryView;
 use selvedge_api::sync::{ConfirmSync, SyncOutcome, SyncRun, SyncStatus};
 use selvedge_broker_web::ask::Refused;
 use selvedge_domain::Permission;
+use selvedge_domain::words::span;
 use serde::de::IgnoredAny;
 
 use crate::act::{Act, is_id};
-use crate::frame::{When, count, span};
+use crate::frame::{When, count};
 use crate::visitor::Visitor;
 
 /// Items for the list of a directory.

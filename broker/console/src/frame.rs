@@ -4,6 +4,7 @@ use askama::Template;
 use askama::filters::HtmlSafe;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{Html, IntoResponse as _, Response};
+use selvedge_domain::words::span;
 
 use super::navigation::Navigation;
 use super::visitor::Visitor;
@@ -144,31 +145,10 @@ impl When {
     }
 }
 
-/// A length of time: `12 min`.
-pub(super) fn span(ms: u64) -> String {
-    let seconds = ms / 1_000;
-    match seconds {
-        0..60 => format!("{seconds} s"),
-        60..3_600 => format!("{} min", seconds / 60),
-        3_600..172_800 => format!("{} h", seconds / 3_600),
-        _ => format!("{} days", seconds / 86_400),
-    }
-}
-
 /// `2026-01-31T08:00:00Z`, which `times.js` shows in the viewer's time zone.
 pub(super) fn moment(at_ms: u64) -> String {
     let at = i64::try_from(at_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok()).unwrap_or_default();
     format!("{at:.0}")
-}
-
-/// An amount of data, such as `48 MB`.
-pub(super) fn size(bytes: u64) -> String {
-    match bytes {
-        0..1_000 => format!("{bytes} B"),
-        1_000..1_000_000 => format!("{} KB", bytes / 1_000),
-        1_000_000..1_000_000_000 => format!("{} MB", bytes / 1_000_000),
-        _ => format!("{:.1} GB", bytes as f64 / 1e9),
-    }
 }
 
 /// `1 session`, `2 sessions`, `2 people`.
@@ -214,8 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn amounts_times_and_links_are_written_for_people_and_browsers() {
-        assert_eq!([size(999), size(48_500_000), size(1_250_000_000)], ["999 B", "48 MB", "1.2 GB"]);
+    fn times_and_links_are_written_for_people_and_browsers() {
         let when = When::new(0, 7_200_000);
         assert_eq!((when.ago.as_str(), when.exact.as_str()), ("2 h", "1970-01-01T00:00:00Z"));
         assert_eq!((count(1, "session"), count(2, "session")), ("1 session".into(), "2 sessions".into()));

@@ -15,7 +15,7 @@ use selvedge_api::audit::FoundList;
 use selvedge_api::config::RevisionList;
 use selvedge_api::end_dates::EndDateList;
 use selvedge_api::enrolment::KeyList;
-use selvedge_api::health::Health;
+use selvedge_api::health::{About, Health};
 use selvedge_api::receivers::ReceiverList;
 use selvedge_api::requests::{RequestList, RequestView};
 use selvedge_api::sessions::SessionList;
@@ -24,6 +24,7 @@ use selvedge_broker_web::Context;
 use selvedge_broker_web::ask::{ANSWER_TIMEOUT, Answers, Refused};
 use selvedge_domain::Permission;
 use selvedge_domain::rows::Segment;
+use selvedge_domain::words::span;
 use tokio::sync::{Mutex, OnceCell};
 
 use super::attention::{self, DAY_MS, Need};
@@ -243,24 +244,24 @@ fn findings(health: &Answers<Health>) -> Vec<Need> {
         let need = Need {
             title: sentence(&finding.message),
             detail: sentence(&finding.next),
-            link: place_of(&finding.kind),
+            link: place_of(finding.kind.known().map_or(About::Cluster, |kind| kind.about())),
             action: "View",
         };
-        findings.entry((finding.kind.clone(), finding.subject.clone())).or_insert(need);
+        findings.entry(finding.key()).or_insert(need);
     }
     findings.into_values().collect()
 }
 
 /// The page that shows more about a kind of finding.
-fn place_of(kind: &str) -> String {
-    let page = match kind.split('_').next().unwrap_or_default() {
-        "connector" | "gateway" | "portal" | "certificate" => "connectors",
-        "agent" => "flows",
-        "application" => "applications",
-        "policy" => "policies",
-        "receiver" => "receivers",
-        "channel" => "notifications",
-        _ => "cluster",
+fn place_of(about: About) -> String {
+    let page = match about {
+        About::Connector | About::Gateway | About::Portal | About::Machine | About::Certificate => "connectors",
+        About::Agent => "flows",
+        About::Application => "applications",
+        About::Policy => "policies",
+        About::Receiver => "receivers",
+        About::Channel => "notifications",
+        About::Cluster | About::Broker => "cluster",
     };
     format!("/console/{page}")
 }
@@ -288,7 +289,7 @@ async fn expiring(visitor: &Visitor, common: &Common, now_ms: u64) -> Vec<Expiri
         found.push((it.expires_ms, what, Some(link)));
     }
     found.sort_unstable();
-    let view = |(at_ms, what, link): (u64, _, _)| Expiring { link, what, left: super::frame::span(at_ms - now_ms) };
+    let view = |(at_ms, what, link): (u64, _, _)| Expiring { link, what, left: span(at_ms - now_ms) };
     found.into_iter().map(view).collect()
 }
 

@@ -16,13 +16,14 @@ use selvedge_broker_web::Context;
 use selvedge_broker_web::api::user_export;
 use selvedge_broker_web::ask::Refused;
 use selvedge_domain::rows::User;
-use selvedge_domain::{Id, Permission, words};
+use selvedge_domain::words::{self, span};
+use selvedge_domain::{Id, Permission};
 use serde::Deserialize;
 
 use super::act::Act;
 use super::audit::{Line, lines};
 use super::chart::Charts;
-use super::frame::{Frame, When, count, link, quoted, show, span, stopped};
+use super::frame::{Frame, When, count, link, quoted, show, stopped};
 use super::input::Query;
 use super::visitor::{RefusalPage as _, Visitor};
 

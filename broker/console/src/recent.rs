@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use selvedge_api::audit::{AuditLine, FoundList};
 use selvedge_broker_web::ask::{Answers, Ask, Refused};
+use selvedge_domain::Feature;
 
 use super::frame::link;
 
@@ -26,7 +27,9 @@ impl Recent {
             let (since, limit) = (self.since_ms(broker, oldest_ms).to_string(), RECORDS_MAX.to_string());
             let mut query = vec![filter, ("since_ms", since.as_str()), ("limit", limit.as_str())];
             // One import would displace every other change. Earlier builds refuse the parameter.
-            query.extend(ask.context.cluster.state().has_version_4().then_some(("first_parts", "true")));
+            query.extend(
+                ask.context.cluster.state().supports(Feature::FirstPartsSearch).then_some(("first_parts", "true")),
+            );
             link("/api/v1/audit/search", &query)
         };
         let new = ask.search(&path).await?;

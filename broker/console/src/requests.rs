@@ -1,24 +1,24 @@
 //! Requests for access: what a visitor may answer, and the visitor's own.
 
+use std::sync::Arc;
+
 use askama::Template;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use selvedge_api::requests::{AnswerRequest, NewRequest, RequestList, RequestView};
+use selvedge_broker_web::Context;
+use selvedge_domain::words::span;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
 
-use selvedge_broker_web::Context;
-
-use super::frame::{Frame, When, count, sentence, show, span, stopped};
+use super::frame::{Frame, When, count, sentence, show, stopped};
 use super::input::Form;
 use super::target::Target;
 use super::visitor::{RefusalPage as _, Visitor};
 
 const PATH: &str = "/console/requests";
 const HOUR_MS: u64 = 3_600_000;
-const MINUTE_MS: u64 = 60_000;
 
 #[derive(Template)]
 #[template(path = "console/requests.html")]
@@ -85,7 +85,7 @@ fn row(request: &RequestView, now_ms: u64) -> Row {
     let until_ms = request.until_ms;
     let answer = match request.answer.as_str() {
         "approved" if request.in_force => {
-            format!("approved by {by} for another {}{comment}", span((until_ms + MINUTE_MS).saturating_sub(now_ms)))
+            format!("approved by {by} for another {}{comment}", span(until_ms.saturating_sub(now_ms)))
         }
         "approved" => {
             format!("expired (approved by {by}, ended {} ago){comment}", span(now_ms.saturating_sub(until_ms)))

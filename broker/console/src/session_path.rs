@@ -6,9 +6,10 @@ use axum::response::Response;
 use selvedge_api::audit::FoundList;
 use selvedge_api::record::{About, Record};
 use selvedge_broker_web::ask::Refused;
+use selvedge_domain::words::{size, span};
 use serde::Deserialize;
 
-use crate::frame::{Frame, count, link, moment, quoted, show, size, span, stopped};
+use crate::frame::{Frame, count, link, moment, quoted, show, stopped};
 use crate::input::Query;
 use crate::sessions::phases;
 use crate::visitor::{RefusalPage as _, Visitor};

@@ -12,10 +12,11 @@ use selvedge_api::record::{Candidate, Record, Setup};
 use selvedge_api::sessions::{SessionList, SessionView};
 use selvedge_broker_web::Context;
 use selvedge_domain::spec::{Key, Kind};
+use selvedge_domain::words::size;
 use serde::Deserialize;
 
 use super::act::Act;
-use super::frame::{Frame, When, count, link, show, size};
+use super::frame::{Frame, When, count, link, show};
 use super::input::Query;
 use super::target::Target;
 use super::visitor::{RefusalPage as _, Visitor};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use selvedge_api::health::Finding;
+use selvedge_api::health::{Finding, FindingKind, Subject};
 use selvedge_api::record::{BrokerOverload, Record, ShedCaller};
 use selvedge_broker_context::names::name_of;
 use selvedge_broker_core::overload::{Caller, Work};
@@ -84,7 +84,10 @@ impl Summary {
         let message = format!("broker `{broker}` is overloaded and has shed {} requests", episode.count);
         let next = "give it more CPU cores or add a broker to its region, so that the region can carry its peak load \
              with one broker down; see the runbook SE0424";
-        Some(Finding::new("broker_overloaded", broker, message, next).since(Some(episode.since_ms)))
+        Some(
+            Finding::new(FindingKind::BrokerOverloaded, Subject::Broker(broker), message, next)
+                .since(Some(episode.since_ms)),
+        )
     }
 
     /// Takes the counts since the broker started, and returns a record if one is due.

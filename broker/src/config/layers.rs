@@ -335,7 +335,7 @@ impl Layers {
     }
 
     fn nearest(&self, field: &str, written: impl Fn(&str) -> String) -> Option<&str> {
-        let near = self.known.iter().map(|known| (distance(field, &written(known)), known.as_str()));
+        let near = self.known.iter().map(|known| (strsim::levenshtein(field, &written(known)), known.as_str()));
         near.min().filter(|(distance, _)| *distance <= 2).map(|(_, known)| known)
     }
 
@@ -427,20 +427,4 @@ fn written(text: &str, value: &Spanned<DeValue<'_>>) -> Text {
 
 fn line(text: &str, at: usize) -> usize {
     1 + text.as_bytes().iter().take(at).filter(|byte| **byte == b'\n').count()
-}
-
-/// Edit distance between two strings, in single-character edits.
-fn distance(one: &str, other: &str) -> usize {
-    let other: Vec<char> = other.chars().collect();
-    let mut row: Vec<usize> = (0..=other.len()).collect();
-    for (i, a) in one.chars().enumerate() {
-        let mut left_above = row[0];
-        row[0] = i + 1;
-        for (j, b) in other.iter().enumerate() {
-            let above = row[j + 1];
-            row[j + 1] = if a == *b { left_above } else { 1 + left_above.min(above).min(row[j]) };
-            left_above = above;
-        }
-    }
-    row[other.len()]
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use selvedge_broker_core::background;
 use selvedge_cluster::{Cluster, Preset};
+use selvedge_domain::Feature;
 use selvedge_domain::rows::BrokerRole;
 use selvedge_proto::jobs::{Job, Jobs};
 use tokio_util::sync::CancellationToken;
@@ -33,7 +34,7 @@ enum Need {
     Leader,
     Lease,
     /// A cluster version that supports this feature.
-    Version(u32),
+    Version(Feature),
 }
 
 impl Need {
@@ -51,7 +52,7 @@ impl Need {
             Role(_) | Issuer => true,
             Leader => cluster.leads(),
             Lease => cluster.lease().open(),
-            Version(feature) => cluster.state().version() >= feature,
+            Version(feature) => cluster.state().supports(feature),
         }
     }
 }
@@ -133,7 +134,10 @@ fn table(
         (&[], Job::restarting("ca-expiry", jobs(), ca::measure_expiry)),
         (&[Issuer, Lease], Job::restarting("ca-rotation", jobs(), ca::drive)),
         (&[Leader, Lease], Job::restarting("rollouts", jobs(), updates::drive)),
-        (&[Leader, Version(4)], Job::restarting("availability-records", jobs(), alerts::record_availability)),
+        (
+            &[Leader, Version(Feature::AvailabilityRecords)],
+            Job::restarting("availability-records", jobs(), alerts::record_availability),
+        ),
         (&[WEB], sign_ins.ending_itself()),
         (&[WEB], Job::restarting("client-packages", context.clone(), Context::announce_packages)),
         (&[WEB], Job::restarting("release-mirror", jobs(), web::mirror_releases)),

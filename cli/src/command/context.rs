@@ -31,11 +31,8 @@ pub enum Command {
         token: String,
     },
     /// List contexts, without their tokens
-    List {
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
+    #[command(arg = output::json_flag())]
+    List,
     /// Switch to another context
     Use {
         /// Name of the context
@@ -43,12 +40,10 @@ pub enum Command {
     },
     /// Show a context, without its token
     #[command(alias = "current")]
+    #[command(arg = output::json_flag())]
     Show {
         /// Name of the context (default: the current one)
         name: Option<String>,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
     /// Delete a context
     Delete {
@@ -71,24 +66,24 @@ pub fn run(command: Command) -> anyhow::Result<ExitCode> {
             stored.current = Some(name);
             stored.store()?;
         }
-        Command::Show { name, json } => {
+        Command::Show { name } => {
             let name = name.or(stored.current).ok_or_else(crate::args::no_cluster)?;
             let context = stored.contexts.get(&name).with_context(|| format!("context `{name}` not found"))?;
-            output::details(&json!({ "name": name, "endpoints": context.endpoints, "pin": context.pin }), json)?;
+            output::details(&json!({ "name": name, "endpoints": context.endpoints, "pin": context.pin }))?;
         }
         Command::Delete { name } => {
             stored.contexts.remove(&name).with_context(|| format!("context `{name}` not found"))?;
             stored.current = stored.current.filter(|current| *current != name);
             stored.store()?;
         }
-        Command::List { json: true } => {
+        Command::List if output::is_json() => {
             let contexts = stored.contexts.iter().map(|(name, context)| {
                 let current = stored.current.as_ref() == Some(name);
                 json!({ "name": name, "current": current, "endpoints": context.endpoints, "pin": context.pin })
             });
             output::json(&json!({ "contexts": contexts.collect::<Vec<_>>() }))?;
         }
-        Command::List { json: false } => {
+        Command::List => {
             let rows = stored.contexts.iter().map(|(name, context)| {
                 let mark = if stored.current.as_ref() == Some(name) { "*" } else { "" };
                 vec![mark.to_owned(), name.clone(), context.endpoints.join(" "), context.pin.to_string()]

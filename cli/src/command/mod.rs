@@ -112,7 +112,7 @@ pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Backup(command) => backup::run(command, &global).await,
         Command::Update(args) => update::run(args, &global).await,
         Command::Ca(command) => ca::run(command, &global).await,
-        Command::Health(args) => health::run(args, &global).await,
+        Command::Health => health::run(&global).await,
         Command::Explain(args) => explain::explain(args, &global).await,
         Command::Discover(args) => discover::run(args, &global).await,
         Command::Flows(args) => flows::run(args, &global).await,
@@ -157,8 +157,8 @@ pub fn client(global: &Global) -> anyhow::Result<Client> {
 /// Prints the result of a change: the whole response as JSON, or its log position and which brokers enforce it.
 ///
 /// Returns exit code 1 if enforcement was requested and is not complete.
-fn changed(answer: &Verbatim<ChangedInfo>, what: &str, as_json: bool) -> anyhow::Result<ExitCode> {
-    if as_json {
+fn changed(answer: &Verbatim<ChangedInfo>, what: &str) -> anyhow::Result<ExitCode> {
+    if output::is_json() {
         output::json(answer)?;
     } else {
         output::line(format_args!("{what} at position {}", answer.position))?;

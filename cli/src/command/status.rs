@@ -18,12 +18,10 @@ use crate::args::{Global, no_cluster};
 use crate::{install, output};
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct Args {
     #[command(flatten)]
     seat: Seat,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 #[derive(Serialize)]
@@ -54,7 +52,7 @@ pub async fn status(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
     if is_unconfigured && services.is_empty() {
         return Err(no_cluster());
     }
-    if args.json {
+    if output::is_json() {
         let services = std::collections::BTreeMap::from_iter(services);
         output::json(
             &json!({ "cluster": cluster.as_ref().ok(), "client": client.as_ref().ok(), "services": services }),
@@ -84,12 +82,12 @@ pub async fn whoami(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
     if admin.is_none() && client.is_none() {
         return Err(no_cluster().context("not signed in"));
     }
-    if args.json {
+    if output::is_json() {
         let client = client.map(|status| json!({ "id": status.id, "login": status.login }));
         output::json(&json!({ "administrator": admin, "client": client }))?;
         return Ok(ExitCode::SUCCESS);
     }
-    admin.iter().try_for_each(|admin| output::details(admin, false))?;
+    admin.iter().try_for_each(|admin| output::details(admin))?;
     if let Some(status) = client {
         output::line(output::clean(&format!(
             "client   {}",

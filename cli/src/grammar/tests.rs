@@ -1,6 +1,7 @@
 //! Checks the tree of commands, and generates its reference page.
 
 use clap::FromArgMatches as _;
+use selvedge_client::terminal::grammar::{Format, format};
 
 use super::*;
 
@@ -26,7 +27,7 @@ fn all() -> Vec<(String, Command)> {
 fn parse(root: &mut Command, line: &str) -> String {
     let words = expand(["selvedge"].into_iter().chain(line.split_whitespace()).map(Into::into).collect());
     let matches = root.try_get_matches_from_mut(words).unwrap_or_else(|error| panic!("{line}: {error}"));
-    format!("{:?}", Args::from_arg_matches(&matches).unwrap().command)
+    format!("{:?} {:?}", Args::from_arg_matches(&matches).unwrap().command, format(&matches))
 }
 
 #[test]
@@ -89,6 +90,27 @@ fn other_spellings_mean_the_same() {
         ("key list --made-by a", "join-token list --created-by a"),
     ] {
         assert_eq!(parse(&mut root, usual), parse(&mut root, other));
+    }
+}
+
+#[test]
+fn json_is_the_commands_own_or_a_report_or_is_refused() {
+    let mut root = command();
+    for (line, expected) in [
+        ("user list", Some(Format::Text)),
+        ("user list --json", Some(Format::Json)),
+        ("--json health", Some(Format::Json)),
+        ("client status -o json", Some(Format::Json)),
+        ("audit query -o json", Some(Format::Json)),
+        ("update --json", Some(Format::Json)),
+        ("update pause --json", Some(Format::Report)),
+        ("version -o json", Some(Format::Report)),
+        ("update --json pause", None),
+        ("audit review --user ann -o csv --json", None),
+        ("connector run --json", None),
+    ] {
+        let words = expand(["selvedge"].into_iter().chain(line.split(' ')).map(Into::into).collect());
+        assert_eq!(root.try_get_matches_from_mut(words).ok().as_ref().map(format), expected, "{line}");
     }
 }
 

@@ -272,7 +272,7 @@ pub(super) async fn enrol(files: &mut Files, token: &JoinToken, name: Option<Str
     let (name, state_dir) = (name.map_or_else(host_name, Ok)?, Service::of(token.kind).state());
     files.expect(&state_dir);
     let state = settle(files, enrol_in(&state_dir, token, &name).await)?;
-    say_enrolled(&state, &state_dir, false)
+    say_enrolled(&state, &state_dir)
 }
 
 /// Enrols in a state directory, and retires the identity that was there.

@@ -95,7 +95,7 @@ pub async fn current_status(seat: Seat) -> anyhow::Result<Option<Status>> {
     Ok(Some(status?))
 }
 
-pub async fn applications(seat: Seat, as_json: bool) -> anyhow::Result<ExitCode> {
+pub async fn applications(seat: Seat) -> anyhow::Result<ExitCode> {
     let profile = seat.profile.name.clone();
     let subject = Subject::find(seat).await?;
     let list = match &subject {
@@ -110,7 +110,7 @@ pub async fn applications(seat: Seat, as_json: bool) -> anyhow::Result<ExitCode>
     };
     subject.stop().await;
     let list = list?;
-    if as_json {
+    if output::is_json() {
         output::json(&serde_json::json!({ "applications": list.entries, "more": list.is_partial }))?;
         return Ok(ExitCode::SUCCESS);
     }
@@ -149,12 +149,12 @@ pub async fn why(target: &str, reason: Option<String>, life: Duration, seat: Sea
     Ok(why?)
 }
 
-pub async fn ping(target: &str, seat: Seat, json: bool) -> anyhow::Result<ExitCode> {
+pub async fn ping(target: &str, seat: Seat) -> anyhow::Result<ExitCode> {
     let subject = Subject::find(seat).await?;
     let steps = subject.ping(target).await;
     subject.stop().await;
     let steps = steps?;
-    if json {
+    if output::is_json() {
         output::json(&serde_json::json!({ "steps": steps }))?;
     } else {
         output::print(&lines(&steps))?;

@@ -58,12 +58,10 @@ pub enum Command {
     },
     /// List the applications that you can use or request
     #[command(aliases = ["list", "ls", "applications"], after_help = ASKS_UP)]
+    #[command(arg = output::json_flag())]
     Apps {
         #[command(flatten)]
         seat: Seat,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
     /// Forward a local port to an application
     #[command(aliases = ["forward", "port-forward"])]
@@ -154,13 +152,11 @@ pub enum Command {
     ///
     /// Needs no cluster. For a few seconds, it changes the proxy settings on Windows and macOS and, as root or an
     /// administrator, adds a network device, a route and a DNS server.
+    #[command(arg = output::json_flag())]
     Selftest {
         /// Count a step that has to be skipped as failed
         #[arg(long)]
         all: bool,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
     #[command(about = os::RESTORE_HELP)]
     Restore {
@@ -180,15 +176,13 @@ pub enum Command {
     },
     /// Try to reach an application step by step, and show which step fails; exits with 1 if one does
     #[command(after_help = ASKS_UP)]
+    #[command(arg = output::json_flag())]
     Ping {
         /// Application to try; without a port, the first TCP port that you may use
         #[arg(value_name = "HOST[:PORT]")]
         target: String,
         #[command(flatten)]
         seat: Seat,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
     /// Write an archive for a support request: this client's state and the network configuration, without secrets
     #[command(after_help = ASKS_UP)]
@@ -204,12 +198,10 @@ pub enum Command {
     },
     /// Show this client's identity, its connected brokers and the private zones
     #[command(after_help = ASKS_UP)]
+    #[command(arg = output::json_flag())]
     Status {
         #[command(flatten)]
         seat: Seat,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
     /// Print the virtual IP address of a private name; denied and unknown names have none
     Resolve {
@@ -263,6 +255,7 @@ Example:
   selvedge client login https://login.example.com";
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct Login {
     /// URL of the cluster or of a broker; needed only the first time, and not if you have a context
     #[arg(value_name = "URL")]
@@ -287,9 +280,6 @@ pub struct Login {
     name: Option<String>,
     #[command(flatten)]
     seat: StateDir,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 /// Selects the state directory of a client.
@@ -303,6 +293,7 @@ pub struct StateDir {
 }
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct Enrol {
     /// Address of a broker's web listener (default: those in the join token)
     #[arg(long, value_name = "HOST:PORT")]
@@ -325,9 +316,6 @@ pub struct Enrol {
     state: Option<PathBuf>,
     #[command(flatten)]
     profile: ProfileFlag,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
     join: joining::Flags,
 }
@@ -429,9 +417,9 @@ async fn act(command: Command, context: Option<&str>) -> anyhow::Result<ExitCode
         }
         Command::Run(args) => run::run(args).await,
         Command::Page(args) => page::run(args, context).await.map(|()| ExitCode::SUCCESS),
-        Command::Selftest { all, json } => {
-            let steps = crate::selftest::run(!json, all, &signals::hangup()?).await;
-            if json {
+        Command::Selftest { all } => {
+            let steps = crate::selftest::run(!output::is_json(), all, &signals::hangup()?).await;
+            if output::is_json() {
                 output::json(&steps)?;
             }
             Ok(if steps.have_passed() { ExitCode::SUCCESS } else { ExitCode::from(crate::terminal::NO) })
@@ -446,15 +434,15 @@ async fn act(command: Command, context: Option<&str>) -> anyhow::Result<ExitCode
             output::line(os::restore(&profile.name).await?)?;
             Ok(ExitCode::SUCCESS)
         }
-        Command::Apps { seat, json } => diagnosis::applications(seat, json).await,
-        Command::Ping { target, seat, json } => diagnosis::ping(&target, seat, json).await,
+        Command::Apps { seat } => diagnosis::applications(seat).await,
+        Command::Ping { target, seat } => diagnosis::ping(&target, seat).await,
         Command::Diag { targets, output, seat } => diagnosis::archive(&targets, &output, seat).await,
-        Command::Status { seat, json } => {
+        Command::Status { seat } => {
             let client = diagnosis::Subject::find(seat).await?;
             let status = client.status().await;
             client.stop().await;
             let status = status?;
-            if json {
+            if output::is_json() {
                 output::json(&status)?
             } else {
                 output::line(status.to_string().trim_end())?
@@ -567,7 +555,7 @@ async fn login(args: Login, context: Option<&str>) -> anyhow::Result<ExitCode> {
         result = client::login(options, prompt::sign_in).await;
     }
     let selvedge_session::LoggedIn { login, is_new_device } = result?;
-    if args.json {
+    if output::is_json() {
         output::json(&json!({
             "user": login.user_name, "directory": login.directory, "expires_ms": login.expires_ms,
             "new_device": is_new_device, "state": state_dir.display().to_string(),
@@ -590,7 +578,7 @@ pub async fn enrol(args: Enrol, workload: bool) -> anyhow::Result<ExitCode> {
     // A secret comes first: the rule may be from the environment.
     if let Some(settings) = args.join.settings().filter(|_| args.code.is_none() && args.secret.is_none()) {
         let dir = state_dir(args.state, &args.profile.name)?;
-        say_enrolled(&joining::as_workload(&settings, args.name, &dir, joining::PATIENCE).await?, &dir, args.json)?;
+        say_enrolled(&joining::as_workload(&settings, args.name, &dir, joining::PATIENCE).await?, &dir)?;
         return Ok(ExitCode::SUCCESS);
     }
     let kind = match (args.kind, workload || args.secret.is_some()) {
@@ -601,7 +589,7 @@ pub async fn enrol(args: Enrol, workload: bool) -> anyhow::Result<ExitCode> {
     let secret = prompt::secret(&secret)?;
     let dir = state_dir(args.state, &args.profile.name)?;
     let state = enrol_at(args.web, &secret, kind, args.name, &dir).await?;
-    say_enrolled(&state, &dir, args.json)?;
+    say_enrolled(&state, &dir)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -627,8 +615,8 @@ pub async fn enrol_at(
 }
 
 /// Prints what was enrolled.
-pub fn say_enrolled(state: &State, dir: &Path, as_json: bool) -> anyhow::Result<()> {
-    if as_json {
+pub fn say_enrolled(state: &State, dir: &Path) -> anyhow::Result<()> {
+    if output::is_json() {
         return output::json(&json!({
             "kind": state.kind, "name": state.name, "id": state.id, "spiffe": state.spiffe.to_string(),
             "state": dir.display().to_string(),

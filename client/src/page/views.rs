@@ -5,6 +5,7 @@ use hyper::StatusCode;
 use selvedge_link::clock;
 use selvedge_link::updates::UpdateNotice;
 use selvedge_proto::control::Branding;
+use selvedge_types::span;
 
 use super::Proxy;
 use super::server::{Response, response};
@@ -113,9 +114,9 @@ impl Home {
             target: refusal.target.clone(),
             link: check_link(&refusal.target),
             reason: sentence(&refusal.reason),
-            age: match clock::unix_ms().saturating_sub(refusal.at_ms) / 60_000 {
-                0 => "just now".to_owned(),
-                minutes => format!("{} ago", span(minutes)),
+            age: match clock::unix_ms().saturating_sub(refusal.at_ms) {
+                0..60_000 => "just now".to_owned(),
+                ms => format!("{} ago", span(ms)),
             },
             login: refusal.login.clone(),
         });
@@ -154,7 +155,7 @@ fn facts(status: &Status, proxy: &Proxy) -> Vec<(&'static str, String)> {
     let nearest = status.brokers.iter().min_by_key(|broker| broker.rtt_us);
     let broker =
         nearest.map(|broker| format!("{} ({}), {} ms", broker.name, broker.region, broker.rtt_us.div_ceil(1_000)));
-    let login = status.login.as_ref().map(|login| span(login.expires_ms.saturating_sub(clock::unix_ms()) / 60_000));
+    let login = status.login.as_ref().map(|login| span(login.expires_ms.saturating_sub(clock::unix_ms())));
     let device = status.facts.iter().flatten().map(|(name, value)| format!("{}: {value}", name.replace('_', " ")));
     let device = Some(device.collect::<Vec<_>>().join(", ")).filter(|text| !text.is_empty());
     let setup = status.machine.clone().unwrap_or_default();
@@ -228,10 +229,6 @@ fn sentence(text: &str) -> String {
     let whole: String =
         letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).filter(|c| *c != '`').collect();
     if whole.is_empty() || whole.ends_with('.') { whole } else { whole + "." }
-}
-
-fn span(minutes: u64) -> String {
-    if minutes < 120 { format!("{minutes} min") } else { format!("{} h", minutes / 60) }
 }
 
 fn check_link(target: &str) -> String {

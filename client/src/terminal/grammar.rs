@@ -70,11 +70,25 @@ pub fn apply(parent: Command, is_needed: &dyn Fn(&Command) -> bool) -> Command {
     })
 }
 
-/// Returns true if the command's lines are to be printed as one JSON report.
-pub(super) fn wants_report(matches: &ArgMatches) -> bool {
+/// The output that a command line asks for.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Format {
+    /// Tables and sentences.
+    Text,
+    /// The command's own JSON.
+    Json,
+    /// The command's lines, collected in one JSON object.
+    Report,
+}
+
+/// Reads `--json` and `-o`.
+pub fn format(matches: &ArgMatches) -> Format {
+    let is_set = |id| matches!(matches.try_get_one(id), Ok(Some(true)));
     match matches.subcommand() {
-        Some((_, inner)) => wants_report(inner),
-        None => matches!(matches.try_get_one(JSON_REPORT), Ok(Some(true))),
+        Some((_, inner)) => format(inner),
+        None if is_set("json") => Format::Json,
+        None if is_set(JSON_REPORT) => Format::Report,
+        None => Format::Text,
     }
 }
 
@@ -85,8 +99,7 @@ fn synonyms(table: &[(&str, &'static [&'static str])], name: &str) -> &'static [
 fn with_json(mut command: Command) -> Command {
     let id = if has_option(&command, "json") { "json" } else { JSON_REPORT };
     if id == JSON_REPORT {
-        command =
-            command.arg(Arg::new(id).long("json").action(ArgAction::SetTrue).help("Print JSON").help_heading(None));
+        command = command.arg(super::output::json_flag().id(id));
     }
     if has_option(&command, "output") {
         return command;

@@ -47,8 +47,10 @@ pub fn main<A: clap::FromArgMatches>(
     // The usual exit codes of failures could be those of the command that `run` runs.
     let failed = |code| if is_run(command(), words) { ExitCode::from(crate::run::FAILED) } else { code };
     let parsed = command().try_get_matches_from(words).and_then(|matches| {
-        if grammar::wants_report(&matches) {
-            output::begin_report();
+        match grammar::format(&matches) {
+            grammar::Format::Text => {}
+            grammar::Format::Json => output::begin_json(),
+            grammar::Format::Report => output::begin_report(),
         }
         A::from_arg_matches(&matches)
     });

@@ -2,7 +2,9 @@
 
 use std::fmt;
 use std::io::Write as _;
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use clap::{Arg, ArgAction};
 use parking_lot::Mutex;
 use selvedge_types::printable;
 use serde::Serialize;
@@ -30,6 +32,21 @@ struct Report {
 }
 
 static REPORT: Mutex<Option<Report>> = Mutex::new(None);
+static IS_JSON: AtomicBool = AtomicBool::new(false);
+
+/// `--json`, for a command that prints JSON of its own when [`is_json`]: `#[command(arg = output::json_flag())]`.
+pub fn json_flag() -> Arg {
+    Arg::new("json").long("json").action(ArgAction::SetTrue).help("Print JSON").help_heading(None)
+}
+
+/// Returns true if the command that runs declares [`json_flag`], and was given it or `-o json`.
+pub fn is_json() -> bool {
+    IS_JSON.load(Ordering::Relaxed)
+}
+
+pub(super) fn begin_json() {
+    IS_JSON.store(true, Ordering::Relaxed);
+}
 
 /// Collects all further output for one JSON object, which is printed when the command ends.
 pub fn begin_report() {

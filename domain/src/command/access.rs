@@ -1,5 +1,6 @@
 //! Credentials, and the devices, workloads, connectors and brokers enrolled with them.
 
+use crate::Feature;
 use crate::id::Id;
 use crate::rows::{AdminRole, EnrolKind};
 
@@ -145,7 +146,11 @@ pub struct CertificateIssued {
 impl CertificateIssued {
     /// Omits the fields that the rules version in force does not have.
     pub fn in_force(self, state: &crate::State) -> Self {
-        if state.has_version_4() { self } else { Self { authority: 0, knows: None, replaces: String::new(), ..self } }
+        if state.supports(Feature::CertificateHistory) {
+            self
+        } else {
+            Self { authority: 0, knows: None, replaces: String::new(), ..self }
+        }
     }
 }
 

@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 use prost::Message as _;
 
+use crate::Feature;
 use crate::command::{Actor, ActorKind, Body, Command, NotInForce, Rejected, RejectedCode, Subject};
 use crate::event::{Envelope, Event};
 use crate::id::Id;
@@ -158,7 +159,8 @@ impl<'a> Draft<'a> {
         // A deletion removes the rows that depend on the object first.
         let mut replaced = self.changes.before[first_change..].iter();
         let own = if matches!(event, Event::Deleted(_)) { replaced.next_back() } else { replaced.next() };
-        let own = own.filter(|_| self.state.has_version_4() && crate::audit::is_listed(&event, actor));
+        let own =
+            own.filter(|_| self.state.supports(Feature::AuditedOldValues) && crate::audit::is_listed(&event, actor));
         let before = own.map(|row| row.as_deref().map_or_else(Vec::new, <[u8]>::to_vec));
         self.state.meta.position = Some(id);
         self.changes.events.push(Envelope {

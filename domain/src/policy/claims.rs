@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::{Context, Fact};
+use crate::Feature;
 use crate::rows::{Directory, Login, User};
 use crate::state::{State, Unnamed};
 
@@ -31,7 +32,9 @@ pub(super) fn of(
     let names: BTreeSet<String> = all.filter(is_wanted).chain(wanted.into_iter().flatten().cloned()).collect();
     let value = |name: String| {
         let values = match (name.as_str(), claims.get(&name)) {
-            (name, _) if name == GROUPS || (is_groups(name) && state.has_version_4()) => groups(state, user, context)?,
+            (name, _) if name == GROUPS || (is_groups(name) && state.supports(Feature::GroupClaims)) => {
+                groups(state, user, context)?
+            }
             (name, None) => pushed(user, &attributes, name)?,
             (name, Some(claim)) => {
                 let is_cautious = state.version() >= super::CAUTIOUS_SINCE;
@@ -84,12 +87,12 @@ pub(super) fn groups(state: &State, user: &User, context: &Context) -> Option<Ve
     // Only the user of a policy's test has no directory.
     let are_all = match user.directory {
         Some(directory) => state.first_pushed_group(directory).is_some(),
-        None => state.has_version_4() || state.count_of::<crate::rows::Group>(crate::Id::default()) > 0,
+        None => state.supports(Feature::GroupClaims) || state.count_of::<crate::rows::Group>(crate::Id::default()) > 0,
     };
     if are_all {
         return Some(own.collect());
     }
-    if !state.has_version_4() {
+    if !state.supports(Feature::GroupClaims) {
         return context.claims.get(GROUPS).cloned();
     }
     if context.unknown.iter().any(|fact| matches!(fact, Fact::Attribute(name) if is_groups(name))) {

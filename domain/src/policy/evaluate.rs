@@ -10,18 +10,16 @@ use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
 
 use super::cautious::{WIDER, folded};
-use super::context::texts;
-use super::context::{Approval, Reads};
+use super::context::{Approval, Reads, texts};
 use super::index::{Body, KINDS, Loaded, Scope};
 use super::template::Tags;
-use super::{Context, Fact, PolicyIndex, PolicyRef, Principal, Request};
-use super::{claims, clock};
+use super::{Context, Fact, PolicyIndex, PolicyRef, Principal, Request, claims, clock};
 use crate::end_date::has_passed;
 use crate::id::Id;
 use crate::name::Host;
-use crate::rows;
 use crate::segment::{Endpoint, Matched, SegmentIndex};
 use crate::state::{IndexKey, State, Table};
+use crate::{Feature, rows};
 
 /// Longest validity of a verdict that depends on the current time or the age of a login, in milliseconds.
 pub const TIMED_VERDICT_MS_MAX: u64 = 60_000;
@@ -391,7 +389,7 @@ impl Subject {
         } else if let Some(user) = (self.kind == "User").then(|| state.by_id::<rows::User>(self.id)).flatten() {
             let user = user.at(context.now_ms);
             self.tags = claims::of(state, &user, context, wanted);
-            if state.has_version_4() && self.tags.keys().any(|name| claims::is_groups(name)) {
+            if state.supports(Feature::GroupClaims) && self.tags.keys().any(|name| claims::is_groups(name)) {
                 for group in state.groups_of(&user) {
                     self.group_aliases.extend(group.aliases().map(str::to_owned));
                 }

@@ -1,13 +1,13 @@
 //! Expected verdicts that are stored with policies: a change that would break one is not made.
 
 use super::{Claimed, Context, ELSEWHERE, PolicyIndex, Principal, Request, TalkPolicies, decide};
+use crate::Feature;
 use crate::id::Id;
 use crate::name::Host;
 use crate::rows::{self, Transport, Workload};
 use crate::segment::{Endpoint, SegmentIndex};
 use crate::spec::Expected;
-use crate::state::Table;
-use crate::state::{IndexKey, State};
+use crate::state::{IndexKey, State, Table};
 
 /// Results of the expectations in a state.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -158,7 +158,7 @@ fn verdict(
 /// Whom a test is about, each with a state that has them. A test of a denial is also about namesakes in other directories.
 fn subjects(state: &State, expected: &Expected) -> Result<Vec<(State, Principal)>, Problem> {
     let named = |table, name: &str, only: Option<Id>| match state.all_named(table, name) {
-        all if all.len() > 1 && !expected.allowed && state.has_version_4() => all,
+        all if all.len() > 1 && !expected.allowed && state.supports(Feature::NamesakeDenies) => all,
         _ => Vec::from_iter(only),
     };
     match (expected.user.as_str(), &expected.groups[..], expected.workload.as_str()) {

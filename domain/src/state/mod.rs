@@ -538,10 +538,9 @@ impl State {
         self.standing.version
     }
 
-    /// Returns true from rules version 4, in which denies cover namesakes, groups have an origin, and credentials end
-    /// with their identity provider.
-    pub fn has_version_4(&self) -> bool {
-        self.version() >= 4
+    /// Returns true if the cluster version in force has the feature.
+    pub fn supports(&self, feature: crate::Feature) -> bool {
+        self.version() >= feature.version()
     }
 
     /// The cluster's own row; none if it is not initialised.

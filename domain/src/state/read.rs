@@ -1,9 +1,9 @@
 //! Queries that several modules need.
 
+use super::{IndexKey, Place, Shared, State, Table};
+use crate::Feature;
 use crate::id::Id;
 use crate::rows::{Broker, BrokerStanding, Connector, Device, Directory, DirectoryStanding, Group, Members, User};
-
-use super::{IndexKey, Place, Shared, State, Table};
 
 /// Why a name does not identify an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,7 +24,9 @@ impl State {
     pub fn group_named(&self, name: &str) -> Result<Group, Unnamed> {
         self.in_directories(name, |directory, name| self.find(IndexKey::scoped(directory, name))).or_else(|error| {
             // `local/NAME` is any group that was created here.
-            self.find(IndexKey::name(self.without_local_prefix(name))).filter(|_| self.has_version_4()).ok_or(error)
+            self.find(IndexKey::name(self.without_local_prefix(name)))
+                .filter(|_| self.supports(Feature::LocalGroups))
+                .ok_or(error)
         })
     }
 

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 
-use super::{cell, duration};
+use super::{cell, span};
 
 /// Larger numbers of milliseconds are times, and smaller ones durations.
 const YEAR_2001_MS: u64 = 1_000_000_000_000;
@@ -28,7 +28,7 @@ pub fn field(name: &str, value: &Value) -> String {
             let at = i64::try_from(ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
             at.map_or_else(|| ms.to_string(), |at| format!("{at:.0}"))
         }
-        (_, Some(ms)) => duration(ms),
+        (_, Some(ms)) => span(ms),
         (Value::Object(fields), _) => inline(fields),
         (Value::Array(items), _) => {
             let separator = if items.iter().any(Value::is_object) { "; " } else { ", " };

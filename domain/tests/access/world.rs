@@ -11,7 +11,7 @@ use selvedge_domain::rows::{self, ClaimValues, EnrolKind, Proof};
 use selvedge_domain::spec::{Edit, Key, Kind};
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::testing::{self, NODE, Replica};
-use selvedge_domain::{Id, State, policy, sha256};
+use selvedge_domain::{Feature, Id, State, policy, sha256};
 
 use crate::checks::{Checks, Property, works};
 use crate::commands;
@@ -319,7 +319,7 @@ impl World {
                 }
             }
             Step::EndDate(name, group, seconds) => {
-                state.has_version_4().then_some(())?;
+                state.supports(Feature::EndDates).then_some(())?;
                 let expires_ms = if seconds == 0 { 0 } else { state.time_ms() + u64::from(seconds) * 1_000 };
                 let group = group.map(str::to_owned);
                 self.admin(Body::SetEndDate(SetEndDate {

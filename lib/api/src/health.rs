@@ -3,13 +3,15 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::list;
+pub use crate::finding::{About, DuringOutage, FindingKind, Subject};
+use crate::{Open, list};
 
 /// A health finding.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Finding {
     /// Machine-readable kind, such as `connector_offline`.
-    pub kind: String,
+    #[schema(value_type = String)]
+    pub kind: Open<FindingKind>,
     /// The affected object; unique within its kind.
     pub subject: String,
     /// Description of the problem.
@@ -22,15 +24,10 @@ pub struct Finding {
 
 impl Finding {
     /// Creates a finding whose start is unknown.
-    pub fn new(
-        kind: &'static str,
-        subject: impl Into<String>,
-        message: impl Into<String>,
-        next: impl Into<String>,
-    ) -> Self {
+    pub fn new(kind: FindingKind, subject: Subject<'_>, message: impl Into<String>, next: impl Into<String>) -> Self {
         Self {
-            kind: kind.to_owned(),
-            subject: subject.into(),
+            kind: kind.into(),
+            subject: subject.text(kind),
             message: message.into(),
             since_ms: None,
             next: next.into(),
@@ -40,6 +37,16 @@ impl Finding {
     /// Says when it started.
     pub fn since(self, since_ms: Option<u64>) -> Self {
         Self { since_ms, ..self }
+    }
+
+    /// Returns true if it is of this kind.
+    pub fn is(&self, kind: FindingKind) -> bool {
+        self.kind.known() == Some(&kind)
+    }
+
+    /// Kind and subject as text. Every broker reports the same problem under the same key.
+    pub fn key(&self) -> (String, String) {
+        (self.kind.to_string(), self.subject.clone())
     }
 }
 

@@ -27,6 +27,7 @@ pub mod end_dates;
 pub mod enrolment;
 pub mod events;
 pub mod explain;
+mod finding;
 pub mod flows;
 pub mod health;
 pub mod invitations;

@@ -81,7 +81,7 @@ impl UpdateGroupView {
             0 => self.canaries.join(", "),
             count => format!("any {count}"),
         };
-        Some(format!("{machines} for {}", words::duration(self.soak_s.saturating_mul(1_000))))
+        Some(format!("{machines} for {}", words::span(self.soak_s.saturating_mul(1_000))))
     }
 }
 

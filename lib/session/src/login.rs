@@ -10,6 +10,7 @@ use selvedge_link::clock;
 use selvedge_link::enrol::EnrolKind;
 use selvedge_link::state::State;
 use selvedge_proto::control::{LoginGrant, LoginStatus, SignedGrant};
+use selvedge_types::span;
 use serde::{Deserialize, Serialize};
 
 use crate::Platform;
@@ -71,10 +72,7 @@ impl fmt::Display for Login {
             if !self.user.is_empty() {
                 write!(f, "{} ({}), ", self.user, self.directory)?;
             }
-            return match (self.expires_ms - clock::unix_ms()) / 60_000 {
-                minutes @ 0..120 => write!(f, "expires in {minutes} min"),
-                minutes => write!(f, "expires in {} h", minutes / 60),
-            };
+            return write!(f, "expires in {}", span(self.expires_ms.saturating_sub(clock::unix_ms())));
         }
         let what = if self.expires_ms == 0 { "not signed in" } else { "expired" };
         if self.again.ends_with("CODE") {

@@ -8,6 +8,7 @@ use selvedge_link::clock;
 use selvedge_link::streams::LinkStatus;
 use selvedge_link::updates::UpdateNotice;
 use selvedge_proto::control::{Branding, Zones};
+use selvedge_types::span;
 use serde::{Deserialize, Serialize};
 
 use crate::local::Guest;
@@ -140,9 +141,9 @@ impl fmt::Display for Status {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "id           {}", self.id)?;
         let left_ms = self.certificate_expires_ms.saturating_sub(clock::unix_ms());
-        writeln!(f, "certificate  expires in {} h", left_ms / 3_600_000)?;
+        writeln!(f, "certificate  expires in {}", span(left_ms))?;
         if let Some(behind_ms) = self.clock_behind_ms {
-            let by = selvedge_proto::cause::rounded(behind_ms / 1_000);
+            let by = span(behind_ms);
             writeln!(f, "clock        at least {by} behind cluster time: check this machine's date and time")?;
         }
         if let Some(login) = &self.login {

@@ -14,6 +14,7 @@ pub mod printable;
 mod release_version;
 mod row;
 mod sha256;
+mod span;
 pub mod target;
 mod version;
 
@@ -22,4 +23,5 @@ pub use place::Place;
 pub use release_version::{InvalidVersion, Version};
 pub use row::{JournalRow, RowChange};
 pub use sha256::sha256;
+pub use span::span;
 pub use version::version;

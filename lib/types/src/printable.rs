@@ -39,9 +39,26 @@ pub fn json(json: &str) -> String {
     escaped
 }
 
+/// Escapes the content of an element in HTML, XML or a Slack message. Quotes stay: Slack would show their entities, and
+/// canonical XML, which SAML signs, forbids them here.
+pub fn element_text(text: &str) -> String {
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
+}
+
+/// Escapes the value of an HTML or XML attribute in double quotes. `>` stays, as in canonical XML.
+pub fn attribute_value(text: &str) -> String {
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('"', "&quot;")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn text_cannot_leave_its_element_or_attribute() {
+        assert_eq!(element_text("</a>&lt;\""), "&lt;/a&gt;&amp;lt;\"");
+        assert_eq!(attribute_value("\"><a>&"), "&quot;>&lt;a>&amp;");
+    }
 
     #[test]
     fn no_character_starts_a_line_or_controls_the_display() {

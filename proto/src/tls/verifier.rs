@@ -5,6 +5,7 @@ use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, OtherError, SignatureScheme};
+use selvedge_types::span;
 use webpki::{EndEntityCert, KeyUsage};
 
 use super::{NotBefore, provider};
@@ -271,7 +272,7 @@ fn reject_server(error: Error) -> rustls::Error {
     let is_about_time = matches!(error, Error::Expired { .. } | Error::NotYetValid { .. });
     let text = match &error {
         Error::NotYetValid { wait_s } => {
-            let by = crate::cause::rounded(wait_s + crate::identity::BACKDATE_MS / 1_000);
+            let by = span(wait_s.saturating_mul(1_000).saturating_add(crate::identity::BACKDATE_MS));
             format!(
                 "the server's certificate is not valid yet: this machine's clock is at least {by} behind the cluster's. {CURE}"
             )

@@ -79,7 +79,8 @@ impl Template {
             }
             let (field, after) = Field::parse(&rest[1..]).map_err(|cause| error(rest, cause))?;
             if !log_type.fields().any(|known| known == field.name) {
-                let nearest = log_type.fields().min_by_key(|known| distance(&field.name, known)).unwrap_or_default();
+                let nearest =
+                    log_type.fields().min_by_key(|known| strsim::levenshtein(&field.name, known)).unwrap_or_default();
                 let cause = format!("{log_type} logs have no field `{}`; the closest is `{nearest}`", field.name);
                 return Err(error(rest, cause));
             }
@@ -263,20 +264,6 @@ fn number(text: &str) -> Result<(usize, &str), String> {
     let (digits, text) = span(text, |c| c.is_ascii_digit());
     let number = if digits.is_empty() { Some(0) } else { digits.parse().ok().filter(|number| *number <= WIDTH_MAX) };
     number.map(|number| (number, text)).ok_or_else(|| format!("width or precision `{digits}` is above {WIDTH_MAX}"))
-}
-
-/// Edit distance between two names, in single-character edits.
-fn distance(one: &str, other: &str) -> usize {
-    let mut row: Vec<usize> = (0..=other.len()).collect();
-    for (i, a) in one.bytes().enumerate() {
-        let mut left_above = std::mem::replace(&mut row[0], i + 1);
-        for (j, b) in other.bytes().enumerate() {
-            let above = row[j + 1];
-            row[j + 1] = if a == b { left_above } else { 1 + left_above.min(above).min(row[j]) };
-            left_above = above;
-        }
-    }
-    row[other.len()]
 }
 
 /// A part of a time, as a number if it is one, so that `%02d` can pad it.

@@ -16,12 +16,13 @@ use selvedge_api::phones::{EnablePhones, PhonesEnabled};
 use selvedge_api::updates::{NewRollout, UpdateSettings};
 use selvedge_broker_web::ask::Refused;
 use selvedge_domain::spec::Kind;
+use selvedge_domain::words::span;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
 use self::all::{ALL, Task};
 use crate::form::{Fields, Mistake, Source, Values};
-use crate::frame::{Frame, link, quoted, show, span, stopped};
+use crate::frame::{Frame, link, quoted, show, stopped};
 use crate::guides::{Guide, Instructions};
 use crate::input::{Form, Query};
 use crate::invitations::{self, Entered};
@@ -176,7 +177,7 @@ impl Request {
     }
 
     fn invitation(&self, name: &str, invited: Invited) -> ShownOnce {
-        let life = span(invited.expires_ms.saturating_sub(self.visitor.ask.context.cluster.now_ms()) + 60_000);
+        let life = span(invited.expires_ms.saturating_sub(self.visitor.ask.context.cluster.now_ms()));
         let frame = self.frame(&match &invited.mail_to {
             Some(address) => format!("This link is being mailed to {address}, and is valid for {life}"),
             None => format!("Send this link to {name} within {life}"),

@@ -17,7 +17,7 @@ use selvedge_broker_context::limit::{self, Who};
 use selvedge_cluster::{Done, ProposeError};
 use selvedge_domain::command::ProviderLogout;
 use selvedge_domain::rows::{Directory, User};
-use selvedge_domain::{Asker, Body};
+use selvedge_domain::{Asker, Body, Feature};
 use selvedge_proto::places::prefix;
 use serde_json::json;
 
@@ -68,7 +68,7 @@ pub(super) async fn receive(
 
 async fn log_out(context: &IdentityContext, source: SocketAddr, form: &[u8]) -> Result<(), Error> {
     let token = token_in(form).ok_or(Error::Form)?;
-    if !context.cluster.state().has_version_4() {
+    if !context.cluster.state().supports(Feature::BackChannelLogout) {
         return Err(Error::Version);
     }
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();

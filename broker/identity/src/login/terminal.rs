@@ -27,7 +27,7 @@ use selvedge_domain::rows::{
     AUTH_TIME, Broker, BrokerRole, ClaimValues, Directory, Login, LoginCode, SecretScope, User,
 };
 use selvedge_domain::state::{IndexKey, Table};
-use selvedge_domain::{Asker, Body, Id, State as Applied};
+use selvedge_domain::{Asker, Body, Feature, Id, State as Applied};
 use selvedge_proto::identity::{Anchors, Authorities, Peer};
 use selvedge_proto::renewal::Renewal;
 use selvedge_proto::tls::system_time;
@@ -434,7 +434,7 @@ pub(super) async fn log_in(context: &IdentityContext, verified: Verified, on: Lo
             .collect(),
         methods: strength.methods,
         levels: strength.levels,
-        provider_session: verified.provider_session.clone().filter(|_| state.has_version_4()),
+        provider_session: verified.provider_session.clone().filter(|_| state.supports(Feature::BackChannelLogout)),
         local: verified.local,
         github,
     });

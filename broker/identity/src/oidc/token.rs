@@ -11,6 +11,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::jwk::{Jwk, JwkSet, PublicKeyUse};
 use jsonwebtoken::{Algorithm, DecodingKey, Validation, decode};
+use selvedge_types::span;
 use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, Visitor};
 use serde_json::{Map, Value};
 
@@ -45,7 +46,7 @@ pub enum Invalid {
 
 /// An ID token comes straight from the provider, so its time of issue shows the provider's clock.
 fn clocks_differ(issued_s: u64, now_s: u64) -> Invalid {
-    let by = selvedge_proto::cause::rounded(issued_s.abs_diff(now_s));
+    let by = span(issued_s.abs_diff(now_s).saturating_mul(1_000));
     let direction = if now_s > issued_s { "ahead of" } else { "behind" };
     invalid(format!("this broker's clock is {by} {direction} the identity provider's (`iat`): check both clocks"))
 }

@@ -135,10 +135,6 @@ fn key_of(settings: &spec::Directory) -> [String; 3] {
     [&settings.issuer, &settings.saml_metadata, &settings.ca].map(Clone::clone)
 }
 
-fn escaped(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('"', "&quot;")
-}
-
 /// A private key that signs requests.
 enum SigningKey {
     Rsa(RsaKeyPair),

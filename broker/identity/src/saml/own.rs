@@ -3,8 +3,9 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rcgen::{CertificateParams, DnType, KeyPair};
+use selvedge_types::printable::attribute_value;
 
-use super::{POST, PROTOCOL, SigningKey, escaped};
+use super::{POST, PROTOCOL, SigningKey};
 use crate::oidc::Error;
 
 /// Metadata of a service provider. `recipient` is where providers send the browser back; `key` signs requests.
@@ -16,7 +17,7 @@ pub(crate) fn own_metadata(entity: &str, recipient: &str, key: Option<&str>) -> 
             STANDARD.encode(der)
         )
     });
-    let (entity, recipient, signs) = (escaped(entity), escaped(recipient), certificate.is_some());
+    let (entity, recipient, signs) = (attribute_value(entity), attribute_value(recipient), certificate.is_some());
     Ok(format!(
         "<?xml version=\"1.0\"?>\n<EntityDescriptor xmlns=\"urn:oasis:names:tc:SAML:2.0:metadata\" \
          entityID=\"{entity}\"><SPSSODescriptor AuthnRequestsSigned=\"{signs}\" \

@@ -9,8 +9,9 @@ use base64::engine::general_purpose::STANDARD;
 use flate2::Compression;
 use flate2::write::DeflateEncoder;
 use reqwest::Url;
+use selvedge_types::printable::{attribute_value, element_text};
 
-use super::{ASSERTION, POST, PROTOCOL, SigningKey, escaped};
+use super::{ASSERTION, POST, PROTOCOL, SigningKey};
 use crate::oidc::Error;
 
 const SIGNATURE: &str = "http://www.w3.org/2000/09/xmldsig#";
@@ -76,7 +77,7 @@ impl Start<'_> {
     /// The request, before and after the place of its signature.
     fn xml(&self, audience: &str, destination: &Url) -> [String; 2] {
         let now = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ");
-        let [destination, recipient] = [destination.as_str(), self.recipient].map(escaped);
+        let [destination, recipient] = [destination.as_str(), self.recipient].map(attribute_value);
         let anew = if self.anew { " ForceAuthn=\"true\"" } else { "" };
         let head = format!(
             "<samlp:AuthnRequest xmlns:samlp=\"{PROTOCOL}\" AssertionConsumerServiceURL=\"{recipient}\" \
@@ -115,7 +116,7 @@ impl Start<'_> {
 
 /// An element of the assertion namespace that contains a text.
 fn element(name: &str, text: &str) -> String {
-    let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+    let text = element_text(text);
     format!("<saml:{name} xmlns:saml=\"{ASSERTION}\">{text}</saml:{name}>")
 }
 

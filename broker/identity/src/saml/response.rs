@@ -6,6 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bergshamra_dsig::{DsigContext, VerifyResult, verify};
 use bergshamra_keys::{Key, KeysManager};
+use selvedge_types::span;
 use uppsala::{Document, NodeId, NodeKind};
 
 use super::{ASSERTION, PROTOCOL};
@@ -279,13 +280,13 @@ impl Reading<'_> {
 
     fn check_period(&self, element: NodeId, now_ms: u64) -> Result<(), Error> {
         if let Some(from_ms) = self.time(element, "NotBefore")?.filter(|&from_ms| now_ms + SKEW_MS < from_ms) {
-            let by = selvedge_proto::cause::rounded((from_ms - now_ms) / 1_000);
+            let by = span(from_ms - now_ms);
             return invalid(format!(
                 "it is not valid yet: cluster time is at least {by} behind the identity provider's clock"
             ));
         }
         if let Some(end_ms) = self.time(element, "NotOnOrAfter")?.filter(|&end_ms| now_ms >= end_ms + SKEW_MS) {
-            let by = selvedge_proto::cause::rounded((now_ms - end_ms) / 1_000);
+            let by = span(now_ms - end_ms);
             return invalid(format!(
                 "it has expired, or cluster time is at least {by} ahead of the identity provider's clock"
             ));

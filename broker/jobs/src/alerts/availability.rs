@@ -3,18 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use selvedge_api::health::Finding;
 use selvedge_api::record::{AvailabilityChange, Record};
 use selvedge_broker_core::background;
-use selvedge_domain::rows::{EnrolKind, Segment};
-use selvedge_domain::{Id, State};
+use selvedge_domain::State;
+use selvedge_domain::rows::Segment;
 use selvedge_proto::jobs;
 use tokio::task::JoinError;
 
 use super::ledger::Ledger;
-use super::tracker::{Alert, Change, Observation, Thresholds, Tracker};
+use super::tracker::{Alert, Change, Observation, Problem, Thresholds, Tracker};
 use crate::JobsContext;
-use crate::health::{Outage, Outages};
+use crate::health::{Object, Outages};
 
 const UNAVAILABLE: &str = "selvedge_unavailable";
 const OBJECTS: [&str; 7] = ["connector", "connector_group", "gateway", "portal", "agent", "broker", "application"];
@@ -57,16 +56,15 @@ async fn find(context: Arc<JobsContext>) -> Result<Option<Outages>, JoinError> {
 
 fn set_gauge(outages: &Outages) {
     for object in OBJECTS {
-        let count = outages.down.iter().filter(|outage| outage.object == object).count();
+        let count = outages.down.iter().filter(|outage| outage.object.kind() == object).count();
         metrics::gauge!(UNAVAILABLE, "kind" => object).set(count as f64);
     }
 }
 
 fn observation(Outages { down, unchecked }: Outages) -> Observation {
-    let alert = |Outage { object, id, name }| Alert::new(Finding::new(object, id, name, ""), None);
     Observation {
-        found: down.into_iter().map(alert).collect(),
-        masked: unchecked.into_iter().map(|outage| (outage.object.to_owned(), outage.id)).collect(),
+        found: down.iter().map(Alert::of_outage).collect(),
+        masked: unchecked.iter().map(|outage| Alert::of_outage(outage).key()).collect(),
     }
 }
 
@@ -85,24 +83,20 @@ async fn write(context: &JobsContext, changes: Vec<Change>) -> Vec<Change> {
 }
 
 fn record(state: &State, change: &Change) -> Record {
-    let Finding { kind: object, subject: object_id, message: object_name, since_ms, .. } = change.alert.finding.clone();
+    let Problem { kind: object, subject: object_id, message: object_name, since_ms, .. } = change.alert.problem.clone();
     let status = match change.is_resolved {
         false => "down",
-        true if is_in_service(state, &object, &object_id) => "up",
+        true if Object::parse(&object, &object_id).is_some_and(|object| is_in_service(state, object)) => "up",
         true => "removed",
     };
     Record::AvailabilityChange(AvailabilityChange { object, object_id, object_name, status: status.into(), since_ms })
 }
 
-fn is_in_service(state: &State, object: &str, id: &str) -> bool {
-    if object == "broker" {
-        return id.parse::<u64>().ok().and_then(|node| state.broker(node)).is_some_and(|row| !row.removed);
+fn is_in_service(state: &State, object: Object) -> bool {
+    match object {
+        Object::Broker(node) => state.broker(node).is_some_and(|row| !row.removed),
+        Object::Machine(kind, id) => kind.subject(id).and_then(|it| state.enrolled(it)).is_some_and(|row| !row.revoked),
+        Object::ConnectorGroup(id) => state.rows::<Segment>().any(|segment| segment.connector_groups.contains(&id)),
+        Object::Application(id) => state.by_id::<Segment>(id).is_some(),
     }
-    id.parse::<Id>().is_ok_and(|id| match object {
-        "application" => state.by_id::<Segment>(id).is_some(),
-        "connector_group" => state.rows::<Segment>().any(|segment| segment.connector_groups.contains(&id)),
-        _ => {
-            EnrolKind::named(object).and_then(|kind| state.enrolled(kind.subject(id)?)).is_some_and(|row| !row.revoked)
-        }
-    })
 }

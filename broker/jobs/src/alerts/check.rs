@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use selvedge_api::health::Finding;
+use selvedge_api::health::{Finding, FindingKind, Subject};
 use selvedge_broker_core::background;
 use selvedge_domain::rows::{Broker, OpenAlert};
 use selvedge_proto::relay::FindingsRequest;
@@ -38,7 +38,7 @@ pub(super) fn lost_quorum(context: &JobsContext) -> Observation {
     let name = context.cluster.state().broker(own).map_or_else(|| own.to_string(), |row| row.name);
     let message = format!("broker `{name}` has no quorum, so it cannot accept changes or keep serving sessions");
     let next = "make sure that a majority of the voting brokers are running and can reach each other (SE0414)";
-    let alert = Alert::new(Finding::new("quorum_lost", name, message, next), Some(own));
+    let alert = Alert::new(Finding::new(FindingKind::QuorumLost, Subject::Broker(&name), message, next), Some(own));
     let precedes = |node: u64| node < own && context.routing.as_ref().is_some_and(|routing| routing.alive(node));
     match other_nodes(context).into_iter().any(precedes) {
         true => Observation { masked: [alert.key()].into(), ..Observation::default() },

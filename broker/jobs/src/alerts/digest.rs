@@ -1,9 +1,8 @@
 //! Turns any number of changes into one message of bounded size.
 
-use selvedge_api::health::Finding;
 use serde_json::json;
 
-use super::tracker::Change;
+use super::tracker::{Change, Problem};
 use crate::notify::{Link, Message};
 
 /// Findings of one kind that the text lists, so that thousands do not hide the others.
@@ -14,7 +13,7 @@ const DETAILED_MAX: usize = 100;
 /// `changes` must be ordered by kind; `cluster` is the trust domain.
 pub(super) fn digest(changes: &[Change], cluster: &str, console_url: String) -> Message {
     let [raised, resolved] = [false, true].map(|is_resolved| {
-        Vec::from_iter(changes.iter().filter(|it| it.is_resolved == is_resolved).map(|it| &it.alert.finding))
+        Vec::from_iter(changes.iter().filter(|it| it.is_resolved == is_resolved).map(|it| &it.alert.problem))
     });
     let (label, first) = if raised.is_empty() { ("Resolved", resolved.first()) } else { ("Problem", raised.first()) };
     let more = if changes.len() > 1 { format!(" (and {} more)", changes.len() - 1) } else { String::new() };
@@ -31,7 +30,7 @@ pub(super) fn digest(changes: &[Change], cluster: &str, console_url: String) -> 
     }
 }
 
-fn list(findings: &[&Finding], label: &str, describe: fn(&Finding) -> String) -> Vec<String> {
+fn list(findings: &[&Problem], label: &str, describe: fn(&Problem) -> String) -> Vec<String> {
     let mut lines = Vec::new();
     for kind in findings.chunk_by(|one, next| one.kind == next.kind) {
         lines.extend(kind.iter().take(LISTED_MAX).map(|finding| format!("{label}: {}", describe(finding))));
@@ -42,24 +41,31 @@ fn list(findings: &[&Finding], label: &str, describe: fn(&Finding) -> String) ->
     lines
 }
 
-fn detailed<'a>(findings: &[&'a Finding]) -> Vec<&'a Finding> {
+fn detailed<'a>(findings: &[&'a Problem]) -> Vec<&'a Problem> {
     let kinds = findings.chunk_by(|one, next| one.kind == next.kind);
     kinds.flat_map(|kind| kind.iter().take(DETAILED_MAX)).copied().collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use selvedge_api::health::{Finding, FindingKind, Subject};
+
     use super::*;
     use crate::alerts::tracker::Alert;
 
-    fn change(kind: &'static str, name: &str, is_resolved: bool) -> Change {
-        Change { alert: Alert::new(Finding::new(kind, name, format!("{name} is down"), "start it"), None), is_resolved }
+    fn change(kind: FindingKind, name: &str, is_resolved: bool) -> Change {
+        Change {
+            alert: Alert::new(Finding::new(kind, Subject::Named(name), format!("{name} is down"), "start it"), None),
+            is_resolved,
+        }
     }
 
     #[test]
     fn thousands_of_one_kind_do_not_hide_another() {
-        let mut changes = Vec::from_iter((0..10_000).map(|n| change("agent_offline", &format!("a{n}"), false)));
-        changes.extend([change("gateway_offline", "g", false), change("portal_offline", "p", true)]);
+        let mut changes =
+            Vec::from_iter((0..10_000).map(|n| change(FindingKind::AgentOffline, &format!("a{n}"), false)));
+        changes
+            .extend([change(FindingKind::GatewayOffline, "g", false), change(FindingKind::PortalOffline, "p", true)]);
         let message = digest(&changes, "example.com", String::new());
         assert_eq!(message.title, "[Selvedge example.com] Problem: a0 is down (and 10001 more)");
         let rest =
@@ -71,7 +77,7 @@ mod tests {
 
     #[test]
     fn the_title_of_a_recovery_names_the_problem() {
-        let message = digest(&[change("portal_offline", "p", true)], "example.com", String::new());
+        let message = digest(&[change(FindingKind::PortalOffline, "p", true)], "example.com", String::new());
         assert_eq!(message.title, "[Selvedge example.com] Resolved: p is down");
     }
 }

@@ -5,13 +5,12 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use selvedge_api::health::Finding;
 use selvedge_cluster::{Cluster, ProposeError};
 use selvedge_domain::command::RecordAlerts;
 use selvedge_domain::rows::OpenAlert;
 use selvedge_domain::{Asker, Body, Id, State};
 
-use super::tracker::{Alert, Alerts, Change, apply, by_key};
+use super::tracker::{Alert, Alerts, Change, Problem, apply, by_key};
 
 /// Alerts in one log command.
 const BATCH_MAX: usize = 256;
@@ -98,7 +97,7 @@ async fn read_file(path: &Path) -> Result<Alerts, Error> {
 
 fn read_rows(state: &State, channel: Option<Id>) -> Alerts {
     let alert = |OpenAlert { kind, subject, message, since_ms, observer, .. }| Alert {
-        finding: Finding { kind, subject, message, since_ms, next: String::new() },
+        problem: Problem { kind, subject, message, since_ms, next: String::new() },
         observer,
     };
     let prefix = OpenAlert::keys_of(channel);
@@ -123,7 +122,7 @@ async fn write_rows(cluster: &Cluster, channel: Option<Id>, alerts: &Alerts) -> 
 /// The rows of the `alerts` that are not among `others`.
 fn difference(channel: Option<Id>, alerts: &Alerts, others: &Alerts) -> Vec<OpenAlert> {
     let row = |alert: &Alert| {
-        let Finding { kind, subject, message, since_ms, .. } = alert.finding.clone();
+        let Problem { kind, subject, message, since_ms, .. } = alert.problem.clone();
         OpenAlert { channel, kind, subject, message, since_ms, observer: alert.observer }
     };
     alerts.iter().filter(|(key, _)| !others.contains_key(*key)).map(|(_, alert)| row(alert)).collect()

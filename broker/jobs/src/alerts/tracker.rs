@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use selvedge_api::health::Finding;
 use selvedge_api::record::clipped;
 
+use crate::health::Outage;
+
 /// A problem that returns within this many checks is flapping.
 const FLAPPING_CHECKS: u32 = 240;
 
@@ -17,23 +19,42 @@ pub(super) type Key = (String, String);
 /// Problems by their keys.
 pub(super) type Alerts = BTreeMap<Key, Alert>;
 
-/// A problem.
+/// A problem, and who can tell when it is over.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub(super) struct Alert {
-    pub(super) finding: Finding,
+    #[serde(rename = "finding")]
+    pub(super) problem: Problem,
     /// The only broker that can observe it; none if any leader can.
     pub(super) observer: Option<u64>,
+}
+
+/// A health finding or an outage, as it is stored and sent.
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
+pub(super) struct Problem {
+    pub(super) kind: String,
+    pub(super) subject: String,
+    pub(super) message: String,
+    pub(super) since_ms: Option<u64>,
+    pub(super) next: String,
 }
 
 impl Alert {
     /// Clips the texts that are stored: they may come from a machine or a remote server.
     pub(super) fn new(finding: Finding, observer: Option<u64>) -> Self {
-        let [kind, subject, message] = [&finding.kind, &finding.subject, &finding.message].map(|text| clipped(text));
-        Self { finding: Finding { kind, subject, message, ..finding }, observer }
+        let Finding { kind, subject, message, since_ms, next } = finding;
+        let [kind, subject, message] = [kind.to_string(), subject, message].map(|text| clipped(&text));
+        Self { problem: Problem { kind, subject, message, since_ms, next }, observer }
+    }
+
+    pub(super) fn of_outage(Outage { object, name }: &Outage) -> Self {
+        let kind = object.kind().to_owned();
+        let problem =
+            Problem { kind, subject: object.id(), message: clipped(name), since_ms: None, next: String::new() };
+        Self { problem, observer: None }
     }
 
     pub(super) fn key(&self) -> Key {
-        (self.finding.kind.clone(), self.finding.subject.clone())
+        (self.problem.kind.clone(), self.problem.subject.clone())
     }
 }
 
@@ -94,8 +115,8 @@ impl Tracker {
         // Several brokers may report the same problem.
         for (key, mut alert) in by_key(found) {
             let history = self.histories.entry(key).or_default();
-            let earlier_ms = history.alert.as_ref().and_then(|earlier| earlier.finding.since_ms);
-            alert.finding.since_ms = earlier_ms.or(alert.finding.since_ms).or(Some(now_ms));
+            let earlier_ms = history.alert.as_ref().and_then(|earlier| earlier.problem.since_ms);
+            alert.problem.since_ms = earlier_ms.or(alert.problem.since_ms).or(Some(now_ms));
             history.alert = Some(alert);
             history.found_checks = history.found_checks.saturating_add(1);
             history.absent_checks = 0;
@@ -148,6 +169,8 @@ pub(super) fn apply(reported: &mut Alerts, changes: Vec<Change>) {
 
 #[cfg(test)]
 mod tests {
+    use selvedge_api::health::{FindingKind, Subject};
+
     use super::*;
 
     const THRESHOLDS: Thresholds = Thresholds { raise_checks: 3, resolve_checks: 2, resolve_checks_max: 8 };
@@ -158,7 +181,8 @@ mod tests {
         let mut tracker = Tracker::new(THRESHOLDS);
         let mut reported = Alerts::new();
         let step = |(check, now_ms): (char, u64)| {
-            let alert = Alert::new(Finding::new("disk_full", "b1", format!("full for {now_ms} ms"), ""), None);
+            let message = format!("full for {now_ms} ms");
+            let alert = Alert::new(Finding::new(FindingKind::DiskFull, Subject::Broker("b1"), message, ""), None);
             let none = Observation::default();
             match check {
                 'x' | 'X' => tracker.observe(Observation { found: vec![alert.clone(), alert], ..none }, now_ms),

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use selvedge_api::backups::BackupFile;
-use selvedge_api::health::Finding;
-use selvedge_domain::words::duration;
+use selvedge_api::health::{Finding, FindingKind, Subject};
+use selvedge_domain::words::span;
 
 use super::Source;
 
@@ -34,7 +34,7 @@ impl Report {
         let next = "run `selvedge backup init --rotate`";
         Self {
             summary: format!("{message}: {next}"),
-            finding: Some(Finding::new("backup_no_key", broker, message, next)),
+            finding: Some(Finding::new(FindingKind::BackupNoKey, Subject::Broker(broker), message, next)),
         }
     }
 }
@@ -42,33 +42,43 @@ impl Report {
 impl Known {
     pub(super) fn report(&self, source: &Source, has_key: bool, now_ms: u64, uptime: Duration) -> Report {
         let broker = source.broker.as_str();
-        let problem = |kind: &'static str, message: String, next: &str, is_finding: bool| Report {
+        let problem = |kind: FindingKind, message: String, next: &str, is_finding: bool| Report {
             summary: format!("{message}: {next}"),
-            finding: is_finding.then(|| Finding::new(kind, broker, message, next)),
+            finding: is_finding.then(|| Finding::new(kind, Subject::Broker(broker), message, next)),
         };
         let is_settled = uptime >= SETUP_GRACE;
         if !has_key {
             let message = format!("broker `{broker}` writes no backups, because it has no recovery key");
-            return problem("backup_no_key", message, "run `selvedge backup init`", is_settled);
+            return problem(FindingKind::BackupNoKey, message, "run `selvedge backup init`", is_settled);
         }
         let age_ms = self.files.iter().filter_map(|file| now_ms.checked_sub(file.time_ms)).min();
         let last = match age_ms {
             None => format!("broker `{broker}` has no known backup"),
             Some(0..MINUTE_MS) => format!("the last backup of broker `{broker}` is less than a minute old"),
-            Some(ms) => format!("the last backup of broker `{broker}` is {} old", duration(ms)),
+            Some(ms) => format!("the last backup of broker `{broker}` is {} old", span(ms)),
         };
         if let Some(failure) = &self.failure {
             let next = "correct the cause (runbook SE0140), then run `selvedge backup create`";
-            return problem("backup_failing", format!("{last}, and the latest attempt failed ({failure})"), next, true);
+            return problem(
+                FindingKind::BackupFailing,
+                format!("{last}, and the latest attempt failed ({failure})"),
+                next,
+                true,
+            );
         }
         if age_ms.map_or(uptime, Duration::from_millis) > source.settings.interval.saturating_mul(2) {
-            return problem("backup_overdue", last, "run `selvedge backup create`", true);
+            return problem(FindingKind::BackupOverdue, last, "run `selvedge backup create`", true);
         }
         if self.is_on_own_disk {
             let next = "set `backup.to` in its configuration to S3 or a directory on another machine";
             // An operator who chose the directory may be copying it elsewhere.
             let is_finding = is_settled && source.settings.to.is_none();
-            return problem("backup_local", format!("{last}, and backups never leave its disk"), next, is_finding);
+            return problem(
+                FindingKind::BackupLocal,
+                format!("{last}, and backups never leave its disk"),
+                next,
+                is_finding,
+            );
         }
         Report { summary: format!("{last} ({})", source.storage()), finding: None }
     }

@@ -119,7 +119,10 @@ async fn a_failed_copy_leaves_the_last_backup_and_no_partial_file() {
 fn unfinished_setup_becomes_a_finding_within_a_working_day_and_a_failure_at_once() {
     let own = backups("fra");
     let kind = |known: &Known, has_key: bool, now_ms: u64, uptime: Duration| {
-        known.report(&own.source, has_key, now_ms, uptime).finding.map_or_else(String::new, |finding| finding.kind)
+        known
+            .report(&own.source, has_key, now_ms, uptime)
+            .finding
+            .map_or_else(String::new, |finding| finding.kind.to_string())
     };
     let mut known = Known { files: vec![own.file(NOW_MS, 1)], is_on_own_disk: true, failure: None };
     assert_eq!(kind(&known, false, NOW_MS, Duration::ZERO), "");

@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use selvedge_api::health::Finding;
+use selvedge_api::health::{Finding, FindingKind, Subject};
 use selvedge_domain::State;
 use selvedge_domain::rows::{CaAuthority, CaPhase};
-use selvedge_proto::cause::rounded;
+use selvedge_types::span;
 
 use super::{SINCE_VERSION, report};
 use crate::JobsContext;
@@ -30,7 +30,10 @@ pub(crate) fn findings(context: &JobsContext, state: &State, now_ms: u64) -> Vec
         let progress = report::examine(context, state).map_or_else(|problem| problem.detail, |it| it.progress());
         let message = format!("a CA rotation is unfinished, so two CAs are trusted ({progress})");
         let next = "run `selvedge ca status`, which shows the next step";
-        findings.push(Finding::new("ca_rotation_unfinished", "cluster", message, next).since(Some(ca.phase_since_ms)));
+        findings.push(
+            Finding::new(FindingKind::CaRotationUnfinished, Subject::Cluster, message, next)
+                .since(Some(ca.phase_since_ms)),
+        );
     }
     findings
 }
@@ -55,7 +58,7 @@ fn root_key(context: &JobsContext, broker: &str) -> Option<(Finding, bool)> {
     let message =
         format!("the CA's root key is on broker `{broker}`, where an intruder could use it to replace the CA");
     let next = format!("move `{}` to offline storage", path.display());
-    Some((Finding::new("root_key_on_broker", broker, message, next), is_new))
+    Some((Finding::new(FindingKind::RootKeyOnBroker, Subject::Broker(broker), message, next), is_new))
 }
 
 pub(super) fn expiry(authority: &CaAuthority, is_finalised: bool, now_ms: u64) -> Option<Finding> {
@@ -67,14 +70,16 @@ pub(super) fn expiry(authority: &CaAuthority, is_finalised: bool, now_ms: u64) -
     } else {
         (WARNING_MS, "run `selvedge cluster finalise`, then `selvedge ca renew --root-key FILE`")
     };
-    let finding = |kind: &'static str, what: &str| {
+    let finding = |kind: FindingKind, what: &str| {
         let message = format!("the certificate authority (CA) {what} (SE0426)");
-        Finding::new(kind, &authority.fingerprint, message, cure)
+        Finding::new(kind, Subject::Named(&authority.fingerprint), message, cure)
     };
     match expires_ms.saturating_sub(now_ms) {
-        0 => Some(finding("ca_expired", "has expired, so its machines cannot connect").since(Some(expires_ms))),
+        0 => {
+            Some(finding(FindingKind::CaExpired, "has expired, so its machines cannot connect").since(Some(expires_ms)))
+        }
         left_ms if left_ms < warning_ms => {
-            Some(finding("ca_expiring", &format!("expires in {}", rounded(left_ms / 1_000))))
+            Some(finding(FindingKind::CaExpiring, &format!("expires in {}", span(left_ms))))
         }
         _ => None,
     }
@@ -100,7 +105,11 @@ mod tests {
             let imported = imported_until.map(|day: u64| CaImported { expires_ms: day * DAY_MS, ..Default::default() });
             let authority = CaAuthority { own_expires_ms: 1_000 * DAY_MS, imported, ..Default::default() };
             let found = expiry(&authority, true, day * DAY_MS);
-            assert_eq!(found.as_ref().map(|it| it.kind.as_str()), expected.map(|(kind, _)| kind), "day {day}");
+            assert_eq!(
+                found.as_ref().map(|it| it.kind.to_string()).as_deref(),
+                expected.map(|(kind, _)| kind),
+                "day {day}"
+            );
             assert!(found.zip(expected).is_none_or(|(it, (_, cure))| it.next.contains(cure)), "day {day}");
         }
     }

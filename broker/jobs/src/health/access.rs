@@ -3,14 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use selvedge_api::health::Finding;
+use selvedge_api::health::{Finding, FindingKind, Subject};
 use selvedge_broker_context::names::some_of;
 use selvedge_broker_identity::login::CHECK_INTERVAL;
 use selvedge_cluster::Status;
 use selvedge_domain::policy::{self, CAUTIOUS_SINCE, GapKind, Principal};
 use selvedge_domain::rows::{Account, Agent, Connector, Directory, Group, Login, MailStatus, Maker, Site};
 use selvedge_domain::state::Table;
-use selvedge_domain::{Id, State};
+use selvedge_domain::{Feature, Id, State};
 use selvedge_proto::feature::{DIALLED_ADDRESS, RULES_IN_PARTS};
 
 use crate::JobsContext;
@@ -22,11 +22,11 @@ pub(crate) fn findings(context: &JobsContext, state: &State, status: &Status) ->
     let indexes = context.decider.indexes(state);
     let gap = |gap: policy::Gap| {
         let kind = match gap.kind {
-            GapKind::Hidden => "deny_hidden",
-            GapKind::Address => "deny_passed_by_address",
-            GapKind::Egress => "deny_passed_by_egress",
+            GapKind::Hidden => FindingKind::DenyHidden,
+            GapKind::Address => FindingKind::DenyPassedByAddress,
+            GapKind::Egress => FindingKind::DenyPassedByEgress,
         };
-        Finding::new(kind, gap.policy, gap.message, gap.advice)
+        Finding::new(kind, Subject::Named(&gap.policy), gap.message, gap.advice)
     };
     let mut findings: Vec<Finding> =
         policy::gaps(state, &indexes.segments, &indexes.policies).into_iter().map(gap).collect();
@@ -64,7 +64,12 @@ fn machines(context: &JobsContext, state: &State, denies: &[String]) -> Vec<Find
             } else {
                 "upgrade the agent, or split the site into smaller sites"
             };
-            findings.push(Finding::new("agent_rules_too_large", name, message, next));
+            findings.push(Finding::new(
+                FindingKind::AgentRulesTooLarge,
+                Subject::Machine { name: &name, id },
+                message,
+                next,
+            ));
         }
         if let Some(Connector { name, .. }) = state.by_id(id).filter(|_| !denies.is_empty() && !has(DIALLED_ADDRESS)) {
             let when = if is_cautious { "" } else { "from cluster version 3, " };
@@ -73,7 +78,12 @@ fn machines(context: &JobsContext, state: &State, denies: &[String]) -> Vec<Find
                  its host names: {}",
                 some_of(denies, "policies")
             );
-            findings.push(Finding::new("connector_too_old", name, message, "upgrade the connector"));
+            findings.push(Finding::new(
+                FindingKind::ConnectorTooOld,
+                Subject::Machine { name: &name, id },
+                message,
+                "upgrade the connector",
+            ));
         }
     }
     findings
@@ -96,7 +106,7 @@ fn leavers(state: &State, now_ms: u64) -> Vec<Finding> {
         let next = format!(
             "see them with `selvedge key list --made-by {id}`, then run `key revoke` or `key adopt` with the same option"
         );
-        Finding::new("leaver_made_credentials", name, message, next)
+        Finding::new(FindingKind::LeaverMadeCredentials, Subject::Named(&name), message, next)
     };
     counts.into_iter().map(finding).collect()
 }
@@ -109,14 +119,14 @@ fn twins(state: &State) -> Vec<Finding> {
     let finding = |name: String| {
         let ids = Some(state.all_named(Table::Group, &name)).filter(|ids| ids.len() > 1)?;
         let groups: Vec<String> = ids.into_iter().filter_map(|id| Some(state.unique_name(&state.by_id(id)?))).collect();
-        let policies = if state.has_version_4() { "an allow rule" } else { "an allow or deny rule" };
+        let policies = if state.supports(Feature::NamesakeDenies) { "an allow rule" } else { "an allow or deny rule" };
         let message = format!(
             "the groups {} have the same name, and {policies} with that name matches only one of them",
             some_of(&groups, "groups")
         );
         let next = "add all members to one group (in the directory, if it manages the group), then delete the other \
              with `selvedge group delete NAME`";
-        Some(Finding::new("groups_with_same_name", name, message, next))
+        Some(Finding::new(FindingKind::GroupsWithSameName, Subject::Named(&name), message, next))
     };
     names.into_iter().filter_map(finding).collect()
 }
@@ -126,7 +136,9 @@ fn failing_tests(state: &State, now_ms: u64) -> Vec<Finding> {
     let failures = policy::check_denials(state, state, now_ms).unmet.into_iter();
     let next = "find the allow rule with `selvedge explain`, then change the policies or the test";
     failures
-        .map(|failure| Finding::new("policy_test_fails", failure.policy.clone(), failure.to_string(), next))
+        .map(|failure| {
+            Finding::new(FindingKind::PolicyTestFails, Subject::Named(&failure.policy), failure.to_string(), next)
+        })
         .collect()
 }
 
@@ -147,7 +159,10 @@ fn unconfirmed(state: &State, now_ms: u64) -> Vec<Finding> {
             times.len()
         );
         let next = format!("run `selvedge directory test {name}`, and read the brokers' logs");
-        Some(Finding::new("logins_unconfirmed", name, message, next).since(times.into_iter().min()))
+        Some(
+            Finding::new(FindingKind::LoginsUnconfirmed, Subject::Named(&name), message, next)
+                .since(times.into_iter().min()),
+        )
     };
     late.into_iter().filter_map(finding).collect()
 }
@@ -167,8 +182,8 @@ fn ended_by_raising(context: &JobsContext, state: &State) -> Option<Finding> {
         some_of(&Vec::from_iter(ended), "kinds of session")
     );
     Some(Finding::new(
-        "raise_ends_sessions",
-        broker,
+        FindingKind::RaiseEndsSessions,
+        Subject::Broker(&broker),
         message,
         "see why with `selvedge policy simulate --raise-version`, and change the policies first",
     ))
@@ -186,5 +201,5 @@ pub fn unsent_invitations(state: &State, now_ms: u64) -> Option<Finding> {
         .count();
     let message = format!("invitations have not been mailed ({count}): they are delayed, or were lost in a restart");
     let next = "unless `selvedge channel list` shows waiting mail, run `selvedge user resend --unsent`";
-    (count > 0).then(|| Finding::new("invitations_unsent", "invitations", message, next))
+    (count > 0).then(|| Finding::new(FindingKind::InvitationsUnsent, Subject::Named("invitations"), message, next))
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use selvedge_api::health::Finding;
+use selvedge_api::health::{Finding, FindingKind, Subject};
 use selvedge_broker_context::names::some_of;
 use selvedge_cluster::Status;
 use selvedge_domain::State;
@@ -52,14 +52,14 @@ fn finding(brokers: &[&str], kind: &str, build: &str, names: &[String]) -> Optio
     let newest = brokers.iter().max_by_key(|build| VersionOrder::of(build))?;
     let order = VersionOrder::of(build);
     let build = if build.is_empty() { "an unknown build" } else { build };
-    let subject = format!("{kind} {build}");
+    let subject = Subject::Build { kind, build };
     let differing = format!("but these {kind}s run {build}: {}", some_of(names, "machines"));
     if order < VersionOrder::of(oldest) {
         let next = format!("upgrade them to the brokers' build; `selvedge {kind} list` shows each machine's build");
-        Some(Finding::new("build_older", subject, format!("brokers run {oldest}, {differing}"), next))
+        Some(Finding::new(FindingKind::BuildOlder, subject, format!("brokers run {oldest}, {differing}"), next))
     } else if order > VersionOrder::of(newest) {
         let next = "upgrade the brokers: `selvedge update start VERSION --group brokers`";
-        Some(Finding::new("build_newer", subject, format!("brokers run {newest}, {differing}"), next))
+        Some(Finding::new(FindingKind::BuildNewer, subject, format!("brokers run {newest}, {differing}"), next))
     } else {
         None
     }
@@ -90,7 +90,7 @@ mod tests {
             ("0.10.1", Some("build_newer")),
         ] {
             let found = finding(&["0.10.0", "0.9.0"], "connector", build, &["dc-1".to_owned()]);
-            assert_eq!(found.map(|finding| finding.kind).as_deref(), expected, "{build}");
+            assert_eq!(found.map(|finding| finding.kind.to_string()).as_deref(), expected, "{build}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The status of the certificate that browsers get.
 
 use selvedge_api::cluster::CertificateView;
-use selvedge_api::health::Finding;
+use selvedge_api::health::{Finding, FindingKind, Subject};
 use selvedge_domain::policy::CAUTIOUS_SINCE;
 
 use super::certificate_ends;
@@ -36,7 +36,7 @@ pub(crate) fn findings(context: &JobsContext, broker: &str, now_ms: u64) -> Opti
     if crate::certificate::front::is_awaited(context) {
         let message = format!("no certificate for `{name}` yet: no connection has come through the web server");
         let next = "install the configuration that `selvedge setup --behind` prints, and open the console";
-        return Some(Finding::new("acme_failed", name, message, next));
+        return Some(Finding::new(FindingKind::AcmeFailed, Subject::Named(&name), message, next));
     }
     if let Some(error) = error {
         let message = format!("cannot obtain a certificate for `{name}`: {error}");
@@ -48,7 +48,7 @@ pub(crate) fn findings(context: &JobsContext, broker: &str, now_ms: u64) -> Opti
                 "fix the cause, then restart a broker to retry immediately; or set `web.certificate` and `web.key`"
             }
         };
-        return Some(Finding::new("acme_failed", name, message, next));
+        return Some(Finding::new(FindingKind::AcmeFailed, Subject::Named(&name), message, next));
     }
     let next = match source.as_str() {
         // Some authorities issue certificates for a few days only.

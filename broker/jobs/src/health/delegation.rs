@@ -1,6 +1,6 @@
 //! Reports team leads who were deleted or whose invitation no longer works, and denies that a lead may evade.
 
-use selvedge_api::health::Finding;
+use selvedge_api::health::{Finding, FindingKind, Subject};
 use selvedge_domain::State;
 use selvedge_domain::policy::{is_there, name_now};
 use selvedge_domain::rows::{Account, Delegation, Policy, PortRange, Reference, Segment, User};
@@ -13,7 +13,7 @@ const ALIASES_NAMED_MAX: usize = 10;
 pub(crate) fn findings(state: &State) -> Vec<Finding> {
     let finding = |row: Delegation| {
         let lead = row.leads.iter().find(|lead| !is_there(state, lead))?;
-        Some(Finding::new("lead_deleted", row.name.clone(), deleted(state, &row, lead), cure(&row)))
+        Some(Finding::new(FindingKind::LeadDeleted, Subject::Named(&row.name), deleted(state, &row, lead), cure(&row)))
     };
     state.rows::<Delegation>().filter_map(finding).collect()
 }

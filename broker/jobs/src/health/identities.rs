@@ -1,6 +1,6 @@
 //! Health findings about identities: those that a restore has quarantined, and those that several machines share.
 
-use selvedge_api::health::Finding;
+use selvedge_api::health::{Finding, FindingKind, Subject};
 use selvedge_domain::enrolled::Enrolled;
 use selvedge_domain::rows::{Directory, EnrolKind, User};
 use selvedge_domain::{Id, State};
@@ -30,7 +30,7 @@ pub(crate) fn quarantined(state: &State) -> Option<Finding> {
          --everything {}`",
         hex::encode(&cluster.cluster_id)
     );
-    (!counts.is_empty()).then(|| Finding::new("identities_quarantined", "cluster", message, next))
+    (!counts.is_empty()).then(|| Finding::new(FindingKind::IdentitiesQuarantined, Subject::Cluster, message, next))
 }
 
 /// Connectors, gateways, agents and portals whose identity is in use on several machines.
@@ -44,7 +44,7 @@ pub(crate) fn cloned(context: &JobsContext, state: &State) -> Vec<Finding> {
             "stop the clone, or run `sudo selvedge join` on it with a new join token, and this clears in a few \
              minutes; if you know of no clone, run `selvedge revoke {kind} {id}`"
         );
-        Some(Finding::new("machine_cloned", format!("{name} ({id})"), message, next))
+        Some(Finding::new(FindingKind::MachineCloned, Subject::Machine { name: &name, id }, message, next))
     };
     // Older brokers report only cloned connectors, and only to routing.
     let is_connector_cloned = |id: Id| context.routing.as_ref().is_some_and(|routing| routing.is_copied(id));

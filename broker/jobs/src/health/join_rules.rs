@@ -1,6 +1,6 @@
 //! Health findings about join rules.
 
-use selvedge_api::health::Finding;
+use selvedge_api::health::{Finding, FindingKind, Subject};
 use selvedge_broker_identity::oidc::issuer_keys;
 use selvedge_domain::State as Applied;
 use selvedge_domain::rows::JoinRule;
@@ -23,8 +23,8 @@ pub(crate) fn findings(context: &JobsContext, state: &Applied) -> Vec<Finding> {
         };
         let name = &rule.spec.name;
         Some(Finding::new(
-            "join_rule_failing",
-            name,
+            FindingKind::JoinRuleFailing,
+            Subject::Named(name),
             format!("join rule `{name}` may refuse valid tokens: {why}"),
             next,
         ))

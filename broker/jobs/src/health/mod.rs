@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use selvedge_api::agents::{AgentList, AgentView};
-use selvedge_api::health::{Finding, Health};
+use selvedge_api::health::{Finding, FindingKind, Health, Subject};
 use selvedge_broker_audit::Exporter;
 use selvedge_broker_context::names::some_of;
 use selvedge_broker_core::issuer::{BROKER_LIFETIME_MS, DEVICE_LIFETIME_MS};
@@ -35,11 +35,12 @@ use selvedge_domain::rows::{
 };
 use selvedge_domain::segment::{Endpoint, Matched, SegmentIndex};
 use selvedge_domain::{Id, State as Applied, spec};
+use selvedge_types::span;
 use tokio::task::JoinError;
 
 use crate::JobsContext;
 use machines::reports;
-pub(crate) use outages::{Outage, Outages};
+pub(crate) use outages::{Object, Outage, Outages};
 use unresolved::unresolved;
 
 /// A member that lags by more entries than this needs attention.
@@ -93,13 +94,20 @@ pub async fn of_this_broker(context: Arc<JobsContext>) -> Result<Vec<Finding>, J
 
 pub(crate) fn rolled_back(state: &Applied) -> Option<Finding> {
     use selvedge_domain::rolled_back::{CAUSE, CURE};
-    state.rolled_back_ms().map(|ms| Finding::new("cluster_rolled_back", "cluster", CAUSE, CURE).since(Some(ms)))
+    state
+        .rolled_back_ms()
+        .map(|ms| Finding::new(FindingKind::ClusterRolledBack, Subject::Cluster, CAUSE, CURE).since(Some(ms)))
 }
 
 fn cut_off(context: &JobsContext, broker: &str) -> Option<Finding> {
     (!context.cluster.lease().open()).then(|| {
         let message = format!("broker `{broker}` has lost contact with the cluster and admits no sessions");
-        Finding::new("broker_cut_off", broker, message, "check its network and the other brokers")
+        Finding::new(
+            FindingKind::BrokerCutOff,
+            Subject::Broker(broker),
+            message,
+            "check its network and the other brokers",
+        )
     })
 }
 
@@ -149,8 +157,8 @@ fn members(state: &Applied, status: &Status, routing: Option<&Routing>) -> Vec<F
     if status.leader.is_none() {
         let next = "make sure that a majority of the voting brokers are running and can reach each other";
         findings.push(Finding::new(
-            "no_leader",
-            "cluster",
+            FindingKind::NoLeader,
+            Subject::Cluster,
             "the cluster has no leader, so it cannot accept changes",
             next,
         ));
@@ -160,10 +168,20 @@ fn members(state: &Applied, status: &Status, routing: Option<&Routing>) -> Vec<F
         let lag = status.members.iter().find(|member| member.node == broker.node).and_then(|member| member.lag_entries);
         if routing.is_some_and(|routing| !routing.alive(broker.node)) {
             let next = format!("start it, or replace it with `selvedge cluster replace {name}`");
-            findings.push(Finding::new("broker_silent", name, format!("broker `{name}` is not responding"), next));
+            findings.push(Finding::new(
+                FindingKind::BrokerSilent,
+                Subject::Broker(name),
+                format!("broker `{name}` is not responding"),
+                next,
+            ));
         } else if let Some(lag) = lag.filter(|lag| *lag > LAG_ENTRIES_MAX) {
             let message = format!("broker `{name}` is {lag} log entries behind");
-            findings.push(Finding::new("broker_lags", name, message, "check its disk and its network"));
+            findings.push(Finding::new(
+                FindingKind::BrokerLags,
+                Subject::Broker(name),
+                message,
+                "check its disk and its network",
+            ));
         }
     }
     findings
@@ -172,7 +190,7 @@ fn members(state: &Applied, status: &Status, routing: Option<&Routing>) -> Vec<F
 fn gateways(context: &JobsContext, state: &Applied) -> Vec<Finding> {
     let finding = |Gateway { name, .. }| {
         let next = start_or_revoke("gateway", &name);
-        Finding::new("gateway_offline", &name, format!("gateway `{name}` is offline"), next)
+        Finding::new(FindingKind::GatewayOffline, Subject::Named(&name), format!("gateway `{name}` is offline"), next)
     };
     // Only brokers with an edge hear which gateways are attached.
     let is_offline =
@@ -192,14 +210,14 @@ fn portals(context: &JobsContext, state: &Applied) -> Vec<Finding> {
         if own.is_empty() && !state.web_applications_of(group.id()).is_empty() {
             let message = format!("portal group `{group_name}` has web applications, but no portal");
             let next = "create a join token with `selvedge key create --kind portal`, then run `selvedge portal enrol`";
-            findings.push(Finding::new("portal_group_empty", group_name, message, next));
+            findings.push(Finding::new(FindingKind::PortalGroupEmpty, Subject::Named(group_name), message, next));
         }
         let is_missed = |row: &&Portal| context.routing.is_some() && !state.is_held(row.id(), row.vouched_epoch);
         for Portal { name, .. } in offline_portals(context, state, group.id()).iter().filter(is_missed) {
             let next = start_or_revoke("portal", name);
             findings.push(Finding::new(
-                "portal_offline",
-                name,
+                FindingKind::PortalOffline,
+                Subject::Named(name),
                 format!("portal `{name}` of `{group_name}` is offline"),
                 next,
             ));
@@ -222,20 +240,28 @@ fn agents(context: &JobsContext, state: &Applied) -> Vec<Finding> {
         let (name, up) = (machine.name, machine.up);
         if !up && !machine.held && context.routing.is_some() {
             let next = "start it and check its log; if the host was decommissioned, run `selvedge revoke agent`";
-            findings.push(Finding::new("agent_offline", &name, format!("agent `{name}` is offline"), next));
+            findings.push(Finding::new(
+                FindingKind::AgentOffline,
+                Subject::Named(&name),
+                format!("agent `{name}` is offline"),
+                next,
+            ));
         }
         if !modified.is_empty() {
             let message =
                 format!("programs on `{name}` differ from their packages: {}", some_of(&modified, "programs"));
             let next = "find out who modified them, then reinstall the packages";
-            findings.push(Finding::new("agent_modified_program", &name, message, next));
+            findings.push(Finding::new(FindingKind::AgentModifiedProgram, Subject::Named(&name), message, next));
         }
     }
     for mode in modes.into_iter().filter(|mode| mode.rolled_back) {
         let subject = mode.subject.replacen('/', " ", 1);
         let message = format!("enforcement for {subject} was not confirmed in time, and was rolled back");
         let next = format!("set the mode again with `selvedge agent mode MODE --{subject}`");
-        findings.push(Finding::new("agent_rolled_back", mode.subject, message, next).since(mode.until_ms));
+        findings.push(
+            Finding::new(FindingKind::AgentRolledBack, Subject::Named(&mode.subject), message, next)
+                .since(mode.until_ms),
+        );
     }
     findings
 }
@@ -250,7 +276,12 @@ fn versions(state: &Applied, status: &Status) -> Vec<Finding> {
     if builds.len() > 1 {
         let each = builds.iter().map(|(build, brokers)| format!("{build} ({})", some_of(brokers, "brokers")));
         let message = format!("brokers run different builds: {}", each.collect::<Vec<_>>().join(", "));
-        return vec![Finding::new("builds_differ", "cluster", message, "install the same build on every broker")];
+        return vec![Finding::new(
+            FindingKind::BuildsDiffer,
+            Subject::Cluster,
+            message,
+            "install the same build on every broker",
+        )];
     }
     // Unknown for members that have not reported recently.
     let supported = status.members.iter().map(|member| member.version).min().flatten();
@@ -263,7 +294,7 @@ fn versions(state: &Applied, status: &Status) -> Vec<Finding> {
         );
         let advice = "preview new denials with `selvedge policy simulate --raise-version`, then run `selvedge cluster \
              finalise`; you cannot downgrade afterwards";
-        Finding::new("rules_version", "cluster", message, advice)
+        Finding::new(FindingKind::RulesVersion, Subject::Cluster, message, advice)
     };
     next.map(finding).into_iter().collect()
 }
@@ -328,7 +359,7 @@ impl<'a> Fleet<'a> {
                     let message = format!("connector group `{name}` ({connectors}) serves no application");
                     let next = "add it to the `connector_groups` of an application, or move its connectors with \
                          `selvedge connector move`";
-                    findings.push(Finding::new("connector_group_unused", name, message, next));
+                    findings.push(Finding::new(FindingKind::ConnectorGroupUnused, Subject::Named(name), message, next));
                 }
                 findings.extend(members.iter().filter_map(|one| one.offline()));
                 continue;
@@ -339,13 +370,13 @@ impl<'a> Fleet<'a> {
                 let next = format!(
                     "enrol a connector with a join token from `selvedge key create --kind connector --target {name}`"
                 );
-                findings.push(Finding::new("connector_group_down", name, message, next));
+                findings.push(Finding::new(FindingKind::ConnectorGroupDown, Subject::Named(name), message, next));
             } else if members.iter().all(|one| !one.is_online && !one.is_quarantined) {
                 let connectors = some_of(&names, "connectors");
                 let message = format!("no connector of group `{name}` is online ({connectors}); it serves {served}");
                 let since_ms = members.iter().map(|one| one.since_ms).collect::<Option<Vec<_>>>();
                 let next = start_or_revoke("connector", if members.len() == 1 { &members[0].row.name } else { "NAME" });
-                let finding = Finding::new("connector_group_down", name, message, next);
+                let finding = Finding::new(FindingKind::ConnectorGroupDown, Subject::Named(name), message, next);
                 findings.push(finding.since(since_ms.and_then(|since_ms| since_ms.into_iter().max())));
             } else {
                 findings.extend(members.iter().filter_map(|one| one.offline()));
@@ -355,7 +386,7 @@ impl<'a> Fleet<'a> {
             let name = &one.row.name;
             let message = format!("connector `{name}` is in no connector group, so it serves no application");
             let next = format!("assign a group with `selvedge connector move {name} --group GROUP`");
-            findings.push(Finding::new("connector_without_group", name, message, next));
+            findings.push(Finding::new(FindingKind::ConnectorWithoutGroup, Subject::Named(name), message, next));
             findings.extend(one.offline());
         }
         findings
@@ -367,7 +398,9 @@ impl<'a> Fleet<'a> {
         for ((name, _), (targets, since_ms)) in self.unreached(index) {
             let message = format!("no connector reaches {} of application `{name}`", some_of(&targets, "targets"));
             let next = "make sure that the application is running, and that a connector's `allow` includes its address";
-            findings.push(Finding::new("application_unreachable", name, message, next).since(since_ms));
+            findings.push(
+                Finding::new(FindingKind::ApplicationUnreachable, Subject::Named(&name), message, next).since(since_ms),
+            );
         }
         findings
     }
@@ -403,10 +436,9 @@ impl Member {
         }
         let name = &self.row.name;
         let message = format!("connector `{name}` is offline");
-        // Names need not be unique.
-        let subject = format!("{name} ({})", self.row.id());
+        let subject = Subject::Machine { name, id: self.row.id() };
         Some(
-            Finding::new("connector_offline", subject, message, start_or_revoke("connector", name))
+            Finding::new(FindingKind::ConnectorOffline, subject, message, start_or_revoke("connector", name))
                 .since(self.since_ms),
         )
     }
@@ -445,10 +477,11 @@ fn certificates(state: &Applied, fleet: &Fleet, trust_domain: &str, now_ms: u64)
 
 pub(crate) fn certificate_ends(holder: &str, end_ms: u64, now_ms: u64, next: &str) -> Finding {
     let message = match end_ms.checked_sub(now_ms) {
-        Some(left_ms) => format!("the certificate of {holder} expires in {} h", left_ms / 3_600_000),
+        Some(left_ms) => format!("the certificate of {holder} expires in {}", span(left_ms)),
         None => format!("the certificate of {holder} has expired"),
     };
-    Finding::new("certificate_ends", holder, message, next).since((end_ms <= now_ms).then_some(end_ms))
+    Finding::new(FindingKind::CertificateEnds, Subject::Named(holder), message, next)
+        .since((end_ms <= now_ms).then_some(end_ms))
 }
 
 fn policies(state: &Applied) -> Vec<Finding> {
@@ -459,35 +492,40 @@ fn policies(state: &Applied) -> Vec<Finding> {
     let finding = |(policy, names): (String, Vec<String>)| {
         let message = format!("policy `{policy}` refers to {}, which cannot be found", some_of(&names, "names"));
         let next = format!("run `selvedge get policy \"{policy}\"`, which explains each name");
-        Finding::new("policy_unresolved", policy, message, next)
+        Finding::new(FindingKind::PolicyUnresolved, Subject::Named(&policy), message, next)
     };
     names.into_iter().map(finding).collect()
 }
 
-/// Log receivers that have not accepted this broker's records for a while, or that rejected some.
-pub fn receivers(state: &Applied, exporter: &Exporter, broker: &str, now_ms: u64) -> Vec<Finding> {
+/// Reports a log receiver that has not accepted this broker's records for a while, or that rejected some.
+pub fn of_receiver(
+    state: &Applied,
+    exporter: &Exporter,
+    receiver: &Receiver,
+    broker: &str,
+    now_ms: u64,
+) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for receiver in state.rows::<Receiver>() {
-        let (name, delivered) = (&receiver.name, exporter.delivered(receiver.id()));
-        let since_ms = exporter.waiting_since_ms(state, receiver.id());
-        if let Some(message) = future_start(&receiver.spec(), now_ms) {
-            let next = "correct its `start`, unless that is intended";
-            findings.push(Finding::new("receiver_behind", format!("{name} from {broker}"), message, next));
-        } else if let Some(since_ms) = since_ms.filter(|since_ms| since_ms + RECEIVER_DELAY_MS_MAX < now_ms) {
-            let count = exporter.waiting(state, receiver.id());
-            let why = delivered.error.map(|(error, _)| format!(" ({error})")).unwrap_or_default();
-            let message = format!("log receiver `{name}` has not accepted {count} records of broker `{broker}`{why}");
-            let next = format!("check its settings and {}, then run `selvedge receiver test {name}`", receiver.address);
-            let finding = Finding::new("receiver_behind", format!("{name} from {broker}"), message, next);
-            findings.push(finding.since(Some(since_ms)));
-        }
-        let set_aside = exporter.set_aside(&receiver).ok();
-        if set_aside != Some(0) {
-            let count = set_aside.map_or_else(|| "an unknown number of".to_owned(), |count| count.to_string());
-            let message = format!("log receiver `{name}` rejected {count} records of broker `{broker}`");
-            let next = format!("fix the cause (runbook SE0203), then run `selvedge receiver resend {name}`");
-            findings.push(Finding::new("receiver_rejects", format!("{name} from {broker}"), message, next));
-        }
+    let (name, delivered) = (&receiver.name, exporter.delivered(receiver.id()));
+    let subject = Subject::Remote { name, broker };
+    let since_ms = exporter.waiting_since_ms(state, receiver.id());
+    if let Some(message) = future_start(&receiver.spec(), now_ms) {
+        let next = "correct its `start`, unless that is intended";
+        findings.push(Finding::new(FindingKind::ReceiverBehind, subject, message, next));
+    } else if let Some(since_ms) = since_ms.filter(|since_ms| since_ms + RECEIVER_DELAY_MS_MAX < now_ms) {
+        let count = exporter.waiting(state, receiver.id());
+        let why = delivered.error.map(|(error, _)| format!(" ({error})")).unwrap_or_default();
+        let message = format!("log receiver `{name}` has not accepted {count} records of broker `{broker}`{why}");
+        let next = format!("check its settings and {}, then run `selvedge receiver test {name}`", receiver.address);
+        let finding = Finding::new(FindingKind::ReceiverBehind, subject, message, next);
+        findings.push(finding.since(Some(since_ms)));
+    }
+    let set_aside = exporter.set_aside(receiver).ok();
+    if set_aside != Some(0) {
+        let count = set_aside.map_or_else(|| "an unknown number of".to_owned(), |count| count.to_string());
+        let message = format!("log receiver `{name}` rejected {count} records of broker `{broker}`");
+        let next = format!("fix the cause (runbook SE0203), then run `selvedge receiver resend {name}`");
+        findings.push(Finding::new(FindingKind::ReceiverRejects, subject, message, next));
     }
     findings
 }

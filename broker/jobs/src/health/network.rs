@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use selvedge_api::health::Finding;
+use selvedge_api::health::{Finding, FindingKind, Subject};
 use selvedge_broker_context::names::name_of;
 use selvedge_domain::limits::{ADDRESSES_MAX, ADDRESSES_PER_PRINCIPAL_MAX};
 use selvedge_domain::rows::{Address, Portal};
@@ -17,7 +17,7 @@ pub(crate) async fn unreachable(context: &JobsContext) -> Option<Finding> {
     let own = context.cluster.state().broker(context.cluster.node())?;
     let message = format!("broker `{}` advertises {}, but {why}", own.name, own.edge);
     let next = "correct `edge.advertise` or `host`, or the DNS record, firewall or load balancer in front of it";
-    Some(Finding::new("edge_unreachable", own.name, message, next))
+    Some(Finding::new(FindingKind::EdgeUnreachable, Subject::Broker(&own.name), message, next))
 }
 
 /// Returns the findings, and a note for each machine that does not connect directly.
@@ -39,23 +39,27 @@ pub(crate) fn examine(context: &JobsContext, state: &State) -> (Vec<Finding>, Ve
                 name(),
                 application.spec.name
             );
-            findings.push(Finding::new("portal_too_old", name(), message, "upgrade the portal"));
+            findings.push(Finding::new(
+                FindingKind::PortalTooOld,
+                Subject::Machine { name: &name(), id },
+                message,
+                "upgrade the portal",
+            ));
         }
         if !machine.trouble.is_empty() {
-            let (subject, message) =
-                (format!("{} ({id})", name()), format!("`{}` reports: {}", name(), machine.trouble));
+            let message = format!("`{}` reports: {}", name(), machine.trouble);
             let (kind, next) = match state.by_id::<Portal>(id) {
                 Some(portal) if state.phone_access(portal.group).is_some_and(|access| access.enabled) => (
-                    "portal_certificate",
+                    FindingKind::PortalCertificate,
                     "see its log, then correct its `certificates`, `acme` or `phones.listen`, or the application's TLS settings",
                 ),
                 Some(_) => (
-                    "portal_certificate",
+                    FindingKind::PortalCertificate,
                     "see its log, then correct its `certificates` or `acme`, or the application's `tls`, `http2` or `certificate_sha256`",
                 ),
-                None => ("machine_not_ready", "see its log"),
+                None => (FindingKind::MachineNotReady, "see its log"),
             };
-            findings.push(Finding::new(kind, subject, message, next));
+            findings.push(Finding::new(kind, Subject::Machine { name: &name(), id }, message, next));
         }
     }
     (findings, notes)
@@ -66,19 +70,18 @@ fn addresses(state: &State) -> Vec<Finding> {
     let mut counts = BTreeMap::<Id, usize>::new();
     state.rows::<Address>().for_each(|row| *counts.entry(row.principal.unwrap_or_default()).or_default() += 1);
     let is_low = |count: usize, max: usize| count * 10 >= max * 9;
-    let finding = |subject: String, who: &str, count: usize, max: usize| {
+    let finding = |subject: Subject<'_>, who: &str, count: usize, max: usize| {
         let message = format!("{who} has requested IPv4 addresses for {count} private names; the limit is {max}");
         let next =
             "narrow the wildcard that `selvedge discover` shows; an address is free again after 30 days without use";
-        Finding::new("addresses_low", subject, message, next)
+        Finding::new(FindingKind::AddressesLow, subject, message, next)
     };
     let total = counts.values().sum();
-    let cluster =
-        is_low(total, ADDRESSES_MAX).then(|| finding("cluster".to_owned(), "the cluster", total, ADDRESSES_MAX));
+    let cluster = is_low(total, ADDRESSES_MAX).then(|| finding(Subject::Cluster, "the cluster", total, ADDRESSES_MAX));
     let principals =
         counts.into_iter().filter(|(_, count)| is_low(*count, ADDRESSES_PER_PRINCIPAL_MAX)).map(|(id, count)| {
             let name = name_of(state, id).unwrap_or_else(|| id.to_string());
-            finding(id.to_string(), &format!("`{name}`"), count, ADDRESSES_PER_PRINCIPAL_MAX)
+            finding(Subject::Named(&id.to_string()), &format!("`{name}`"), count, ADDRESSES_PER_PRINCIPAL_MAX)
         });
     principals.chain(cluster).collect()
 }

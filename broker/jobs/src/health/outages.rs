@@ -2,23 +2,80 @@
 
 use std::collections::BTreeSet;
 
-use selvedge_domain::rows::{Agent, Broker, ConnectorGroup, Gateway, PortalGroup, Segment};
+use selvedge_api::health::{About, DuringOutage, FindingKind, Subject};
+use selvedge_domain::rows::{Agent, Broker, ConnectorGroup, EnrolKind, Gateway, PortalGroup, Segment};
 use selvedge_domain::{Id, State};
 
 use super::{Fleet, offline_portals};
 use crate::JobsContext;
 
-/// A broker, machine, connector group or application that is down.
+/// An object that is down.
 pub(crate) struct Outage {
-    /// Its kind.
-    pub(crate) object: &'static str,
-    pub(crate) id: String,
+    pub(crate) object: Object,
     pub(crate) name: String,
 }
 
 impl Outage {
-    fn new(object: &'static str, id: impl ToString, name: String) -> Self {
-        Self { object, id: id.to_string(), name }
+    fn new(object: Object, name: String) -> Self {
+        Self { object, name }
+    }
+
+    /// The subject of the findings about this object, if it is what they are about.
+    fn subject(&self, about: About) -> Option<Subject<'_>> {
+        let name = &self.name;
+        let is_about = match about {
+            About::Broker => matches!(self.object, Object::Broker(_)),
+            About::Connector => matches!(self.object, Object::Machine(EnrolKind::Connector, _)),
+            About::Gateway => matches!(self.object, Object::Machine(EnrolKind::Gateway, _)),
+            About::Portal => matches!(self.object, Object::Machine(EnrolKind::Portal, _)),
+            About::Agent => matches!(self.object, Object::Machine(EnrolKind::Agent, _)),
+            About::Machine => matches!(self.object, Object::Machine(..)),
+            About::Application => matches!(self.object, Object::Application(_)),
+            About::Cluster | About::Certificate | About::Policy | About::Receiver | About::Channel => false,
+        };
+        is_about.then_some(match self.object {
+            Object::Broker(_) => Subject::Broker(name),
+            Object::Machine(_, id) => Subject::Machine { name, id },
+            Object::ConnectorGroup(_) | Object::Application(_) => Subject::Named(name),
+        })
+    }
+}
+
+/// Something that can be down.
+#[derive(Clone, Copy)]
+pub(crate) enum Object {
+    Broker(u64),
+    Machine(EnrolKind, Id),
+    ConnectorGroup(Id),
+    Application(Id),
+}
+
+impl Object {
+    /// Reads what [`Self::kind`] and [`Self::id`] return.
+    pub(crate) fn parse(kind: &str, id: &str) -> Option<Self> {
+        Some(match kind {
+            "broker" => Self::Broker(id.parse().ok()?),
+            "connector_group" => Self::ConnectorGroup(id.parse().ok()?),
+            "application" => Self::Application(id.parse().ok()?),
+            _ => Self::Machine(EnrolKind::named(kind)?, id.parse().ok()?),
+        })
+    }
+
+    /// Its kind in metrics, audit records and stored alerts.
+    pub(crate) fn kind(self) -> &'static str {
+        match self {
+            Self::Broker(_) => "broker",
+            Self::Machine(kind, _) => kind.as_str(),
+            Self::ConnectorGroup(_) => "connector_group",
+            Self::Application(_) => "application",
+        }
+    }
+
+    pub(crate) fn id(self) -> String {
+        match self {
+            Self::Broker(node) => node.to_string(),
+            Self::Machine(_, id) | Self::ConnectorGroup(id) | Self::Application(id) => id.to_string(),
+        }
     }
 }
 
@@ -36,22 +93,25 @@ impl Outages {
         let Some(routing) = context.routing.as_deref() else { return Self::default() };
         let mut down = Vec::new();
         let brokers = state.rows::<Broker>().filter(|row| !row.removed && !routing.alive(row.node));
-        down.extend(brokers.map(|row| Outage::new("broker", row.node, row.name)));
+        down.extend(brokers.map(|row| Outage::new(Object::Broker(row.node), row.name)));
         let gateways =
             state.rows::<Gateway>().filter(|row| !row.revoked && !super::machines::is_gateway_up(context, row));
-        down.extend(gateways.map(|row| Outage::new("gateway", row.id(), row.name)));
+        down.extend(gateways.map(|row| Outage::new(Object::Machine(EnrolKind::Gateway, row.id()), row.name)));
         let portals = state.rows::<PortalGroup>().flat_map(|group| offline_portals(context, state, group.id()));
-        down.extend(portals.map(|row| Outage::new("portal", row.id(), row.name)));
+        down.extend(portals.map(|row| Outage::new(Object::Machine(EnrolKind::Portal, row.id()), row.name)));
         let attached = routing.attached_agents();
         let agents = state.rows::<Agent>().filter(|row| !row.revoked && !attached.contains(&row.id()));
-        down.extend(agents.map(|row| Outage::new("agent", row.id(), row.name)));
+        down.extend(agents.map(|row| Outage::new(Object::Machine(EnrolKind::Agent, row.id()), row.name)));
 
         let fleet = Fleet::new(state, Some(routing));
         let connectors = fleet.connectors.iter().filter(|one| !one.is_online && !one.row.ephemeral);
-        down.extend(connectors.map(|one| Outage::new("connector", one.row.id(), one.row.name.clone())));
+        down.extend(
+            connectors
+                .map(|one| Outage::new(Object::Machine(EnrolKind::Connector, one.row.id()), one.row.name.clone())),
+        );
         if fleet.connectors.iter().any(|one| !one.down.is_empty()) {
             let unreached = fleet.unreached(&context.decider.indexes(state).segments);
-            down.extend(unreached.into_keys().map(|(name, id)| Outage::new("application", id, name)));
+            down.extend(unreached.into_keys().map(|(name, id)| Outage::new(Object::Application(id), name)));
         }
         let mut outages = Self { down, unchecked: Vec::new() };
         outages.add_groups(&fleet);
@@ -61,19 +121,9 @@ impl Outages {
     /// Kind and subject of the findings that disappear during these outages without being solved.
     pub(crate) fn masked_findings(&self) -> BTreeSet<(String, String)> {
         let mut masked = BTreeSet::new();
-        for Outage { object, id, name } in self.down.iter().chain(&self.unchecked) {
-            let (by_name, by_name_and_id): (&[&str], &[&str]) = match *object {
-                // The last connector to fail replaces the findings of the others with one about their group.
-                "connector" => (&["connector_too_old"], &["connector_offline", "machine_not_ready"]),
-                "gateway" => (&[], &["machine_not_ready"]),
-                "portal" => (&["portal_too_old"], &["portal_certificate"]),
-                "agent" => (&["agent_rules_too_large"], &["machine_not_ready"]),
-                "broker" => (&["broker_lags"], &[]),
-                "application" => (&["application_unreachable"], &[]),
-                _ => continue,
-            };
-            masked.extend(by_name.iter().map(|kind| ((*kind).to_owned(), name.clone())));
-            masked.extend(by_name_and_id.iter().map(|kind| ((*kind).to_owned(), format!("{name} ({id})"))));
+        for &kind in FindingKind::ALL.iter().filter(|kind| kind.during_outage() == DuringOutage::Masked) {
+            let subjects = self.down.iter().chain(&self.unchecked).filter_map(|outage| outage.subject(kind.about()));
+            masked.extend(subjects.map(|subject| (kind.as_str().to_owned(), subject.text(kind))));
         }
         masked
     }
@@ -90,10 +140,35 @@ impl Outages {
         for segment in fleet.state.rows::<Segment>() {
             serving.extend(segment.connector_groups.iter().copied());
             if !segment.connector_groups.iter().any(|group| online.contains(group)) {
-                self.unchecked.push(Outage::new("application", segment.id(), segment.name));
+                self.unchecked.push(Outage::new(Object::Application(segment.id()), segment.name));
             }
         }
         let groups = offline.into_iter().filter(|row| serving.contains(&row.id()));
-        self.down.extend(groups.map(|row| Outage::new("connector_group", row.id(), row.name)));
+        self.down.extend(groups.map(|row| Outage::new(Object::ConnectorGroup(row.id()), row.name)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outage_masks_only_the_findings_about_its_object() {
+        let id = Id::new(1, 7);
+        for (object, expected) in [
+            (
+                Object::Machine(EnrolKind::Connector, id),
+                "connector_offline a (1-7), connector_too_old a, machine_not_ready a (1-7)",
+            ),
+            (Object::Machine(EnrolKind::Agent, id), "agent_rules_too_large a, machine_not_ready a (1-7)"),
+            (Object::Broker(7), "broker_lags a"),
+            (Object::Application(id), "application_unreachable a"),
+            (Object::ConnectorGroup(id), ""),
+        ] {
+            let stored = Object::parse(object.kind(), &object.id()).unwrap();
+            let outages = Outages { down: vec![Outage::new(stored, "a".to_owned())], unchecked: Vec::new() };
+            let masked = outages.masked_findings().into_iter().map(|(kind, subject)| format!("{kind} {subject}"));
+            assert_eq!(Vec::from_iter(masked).join(", "), expected);
+        }
     }
 }

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use selvedge_api::health::Finding;
+use selvedge_api::health::{Finding, FindingKind, Subject};
 use selvedge_broker_audit::retention::{Consequence, Outlook};
 use selvedge_domain::rows::{Broker, BrokerRole};
-use selvedge_domain::words::{duration, size};
+use selvedge_domain::words::{size, span};
 use selvedge_proto::relay::FindingsRequest;
 use selvedge_proto::relay::admin_client::AdminClient;
 
-use super::receivers;
+use super::of_receiver;
 use crate::JobsContext;
 
 const HOUR_S: u64 = 3_600;
@@ -35,23 +35,25 @@ pub(crate) async fn of_brokers_without_web(context: &JobsContext) -> Vec<Finding
 pub(crate) fn findings(context: &JobsContext) -> Vec<Finding> {
     let (state, status) = (context.cluster.state(), context.cluster.status());
     let broker = &*state.broker(status.node).map(|broker| broker.name).unwrap_or_default();
-    let mut findings = receivers(&state, &context.exporter, broker, status.now_ms);
+    let examine = |receiver| of_receiver(&state, &context.exporter, &receiver, broker, status.now_ms);
+    let mut findings = Vec::from_iter(state.rows().flat_map(examine));
     findings.extend(crate::notify::findings(context, broker));
-    findings.extend(context.release_status.findings.lock().iter().cloned());
+    findings.extend(context.release_status.findings.lock().values().cloned());
     findings.extend(crate::ca::health::root_key_finding(context, broker));
     if let Some(skew) = selvedge_cluster::Skew::of(context.cluster.now_ms(), context.cluster.wall_ms()) {
-        findings.push(Finding::new("clock_skew", broker, skew.message(broker), skew.next()));
+        findings.push(Finding::new(FindingKind::ClockSkew, Subject::Broker(broker), skew.message(broker), skew.next()));
     }
     if selvedge_cluster::planted::is("health-ignores-disks") {
         return findings;
     }
     if status.no_room {
         let message = format!("the disk of broker `{broker}` is nearly full");
-        findings.push(Finding::new("disk_full", broker, message, "see the runbook SE0110"));
+        findings.push(Finding::new(FindingKind::DiskFull, Subject::Broker(broker), message, "see the runbook SE0110"));
     }
     if let Some(gap) = context.audit.failure() {
         let message = format!("broker `{broker}` cannot write audit records and admits no sessions ({})", gap.error);
-        let finding = Finding::new("audit_unwritable", broker, message, "see the runbook SE0201");
+        let finding =
+            Finding::new(FindingKind::AuditUnwritable, Subject::Broker(broker), message, "see the runbook SE0201");
         findings.push(finding.since(Some(gap.since_ms)));
     }
     // A full disk has its own findings.
@@ -59,7 +61,7 @@ pub(crate) fn findings(context: &JobsContext) -> Vec<Finding> {
         let message = format!("broker `{broker}` cannot update its totals for charts and access reviews ({error})");
         let next = "check its disk; if `audit-totals` in its data directory is corrupt, move it away to rebuild it \
              from the audit log";
-        findings.push(Finding::new("totals_failing", broker, message, next));
+        findings.push(Finding::new(FindingKind::TotalsFailing, Subject::Broker(broker), message, next));
     }
     // Retention may be deleting a segment just now; the next request sees the rest.
     let outlook = context.audit.outlook(&state).ok().flatten();
@@ -68,15 +70,18 @@ pub(crate) fn findings(context: &JobsContext) -> Vec<Finding> {
     findings.extend(context.shed.lock().finding(broker));
     if let Some(stuck) = context.workers.stuck_for() {
         let stuck_ms = stuck.as_secs() * 1_000;
-        let message = format!("a thread of broker `{broker}` has been busy with one task for {}", duration(stuck_ms));
+        let message = format!("a thread of broker `{broker}` has been busy with one task for {}", span(stuck_ms));
         let next = format!("run `selvedge cluster drain {broker}`, restart it, and report this with its log");
-        findings.push(Finding::new("broker_stuck", broker, message, next).since(status.now_ms.checked_sub(stuck_ms)));
+        findings.push(
+            Finding::new(FindingKind::BrokerStuck, Subject::Broker(broker), message, next)
+                .since(status.now_ms.checked_sub(stuck_ms)),
+        );
     }
     let name = |node| state.broker(node).map_or_else(|| node.to_string(), |row| row.name);
     for (to, via) in status.members.iter().filter_map(|member| Some((name(member.node), name(member.via?)))) {
         let message = format!("broker `{broker}` reaches `{to}` only through `{via}`");
         let next = format!("check the network from `{broker}` to the peer listener of `{to}`");
-        findings.push(Finding::new("broker_detour", format!("{to} from {broker}"), message, next));
+        findings.push(Finding::new(FindingKind::BrokerDetour, Subject::Remote { name: &to, broker }, message, next));
     }
     findings
 }
@@ -99,5 +104,5 @@ fn filling(Outlook { consequence, within, bytes_per_day }: Outlook, broker: &str
         Consequence::FillsDisk => ("fill its disk with audit records", "lower `audit.max_size`, or enlarge the disk"),
     };
     let message = format!("broker `{broker}` {when} {what}; its audit log grows by {} a day", size(bytes_per_day));
-    Finding::new("audit_filling", broker, message, next)
+    Finding::new(FindingKind::AuditFilling, Subject::Broker(broker), message, next)
 }

@@ -1,6 +1,6 @@
 //! The status of phone access.
 
-use selvedge_api::health::Finding;
+use selvedge_api::health::{Finding, FindingKind, Subject};
 use selvedge_api::phones::PhoneAccessView;
 use selvedge_broker_context::names::name_of;
 use selvedge_domain::phone::PhoneStatus;
@@ -17,7 +17,7 @@ pub(crate) fn findings(context: &JobsContext, state: &Applied) -> Vec<Finding> {
         let message =
             format!("phones cannot connect to portal group `{name}`: {}", problem(context, state, group.id())?);
         let next = "check `selvedge portal list` and the logs, or run `selvedge phone disable`";
-        Some(Finding::new("phones_unserved", name, message, next))
+        Some(Finding::new(FindingKind::PhonesUnserved, Subject::Named(name), message, next))
     };
     state.rows::<PortalGroup>().filter_map(finding).collect()
 }

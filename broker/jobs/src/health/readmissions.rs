@@ -1,6 +1,6 @@
 //! Machines that wait for an administrator to readmit them.
 
-use selvedge_api::health::Finding;
+use selvedge_api::health::{Finding, FindingKind, Subject};
 use selvedge_api::machines::ReadmissionView;
 use selvedge_broker_context::names::some_of;
 use selvedge_broker_context::proof::request_id;
@@ -18,7 +18,7 @@ pub(crate) fn finding(state: &Applied) -> Option<Finding> {
         some_of(&names, "machines")
     );
     let next = "list the requests with `selvedge cluster readmit`, then run `selvedge cluster readmit ID`";
-    (!names.is_empty()).then(|| Finding::new("certificate_readmission", "cluster", message, next))
+    (!names.is_empty()).then(|| Finding::new(FindingKind::CertificateReadmission, Subject::Cluster, message, next))
 }
 
 /// All requests that wait.

@@ -8,7 +8,7 @@ use selvedge_broker_audit::chat::without_links;
 use selvedge_domain::State;
 use selvedge_domain::rows::{AccessRequest, Answer, Channel, Segment, User};
 use selvedge_domain::state::{Table, TableSnapshot};
-use selvedge_domain::words::duration;
+use selvedge_domain::words::span;
 
 use super::{Address, Link, Message, address_of, console_url, has_mail, is_leader, mail};
 use crate::JobsContext;
@@ -68,7 +68,6 @@ fn mails(before: &TableSnapshot, state: &State, since_ms: u64, url: &str) -> Vec
 fn announcement(state: &State, request: &AccessRequest, url: &str) -> Option<(Vec<Address>, Message)> {
     let user = state.by_id::<User>(request.user?).filter(User::is_enabled)?;
     let AccessRequest { target, answered_by, .. } = request;
-    let span = |ms: u64| duration(ms).trim_end_matches(" 0 min").to_owned();
     let title = match request.answer() {
         Answer::Open => format!("{} requests access to {target} for {}", user.user_name, span(request.life_ms)),
         Answer::Approved => {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use selvedge_api::channels::ChannelView;
-use selvedge_api::health::Finding;
+use selvedge_api::health::{Finding, FindingKind, Subject};
 use selvedge_domain::Id;
 use selvedge_domain::rows::Channel;
 
@@ -49,16 +49,17 @@ pub(crate) fn findings(context: &JobsContext, broker: &str) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (channel, status) in all(context) {
         let name = &channel.spec.name;
-        let subject = format!("{name} from {broker}");
+        let subject = Subject::Remote { name, broker };
         if let Some(Streak { since_ms, last_error, .. }) = status.failing {
             let message = format!("broker `{broker}` cannot send to notification channel `{name}`: {last_error}");
             let next = format!("check its server and settings, then run `selvedge channel test \"{name}\"`");
-            findings.push(Finding::new("channel_failing", &subject, message, next).since(Some(since_ms)));
+            findings.push(Finding::new(FindingKind::ChannelFailing, subject, message, next).since(Some(since_ms)));
         }
         if let Some(dropped) = status.dropped {
             let message = format!("broker `{broker}` {}", dropped.as_dropped_mail());
             let next = format!("fix the cause, resend any invitations, then run `selvedge channel test \"{name}\"`");
-            findings.push(Finding::new("channel_dropped", &subject, message, next).since(Some(dropped.since_ms)));
+            findings
+                .push(Finding::new(FindingKind::ChannelDropped, subject, message, next).since(Some(dropped.since_ms)));
         }
     }
     findings

@@ -1,10 +1,10 @@
 //! Keeps the cluster's target releases, and the one that this broker runs, available for download here.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use selvedge_api::health::Finding;
+use selvedge_api::health::{Finding, FindingKind, Subject};
 use selvedge_domain::State;
 use selvedge_domain::rows::UpdatePlan;
 use selvedge_types::Backoff;
@@ -40,11 +40,7 @@ pub async fn mirror_releases(context: Arc<JobsContext>) {
     let mut cache = Cache::new(&context.site);
     loop {
         let wanted = Wanted::of(&context.cluster.state());
-        context
-            .release_status
-            .findings
-            .lock()
-            .retain(|finding| wanted.active.iter().any(|version| finding.subject.ends_with(&format!(" {version}"))));
+        context.release_status.findings.lock().retain(|version, _| wanted.active.contains(version));
         let changed = async {
             while Wanted::of(&context.cluster.state()) == wanted {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -74,12 +70,14 @@ async fn round(context: &JobsContext, cache: &mut Cache, wanted: &Wanted) {
     if let Err(error) = cache.retain(&versions).await {
         tracing::warn!(%error, "cannot remove old copies of releases");
     }
-    let mut findings = Vec::new();
+    let mut findings = BTreeMap::new();
     for version in &versions {
         let source = wanted.source.as_deref().filter(|_| wanted.targets.contains(version));
         match mirror(context, cache, version, source).await {
             Ok(()) => {}
-            Err(error) if wanted.active.contains(version) => findings.push(finding(context, version, &error)),
+            Err(error) if wanted.active.contains(version) => {
+                _ = findings.insert(version.clone(), finding(context, version, &error))
+            }
             Err(error) => tracing::debug!(%version, %error, "cannot copy a release"),
         }
     }
@@ -102,7 +100,12 @@ fn finding(context: &JobsContext, version: &Version, error: &Error) -> Finding {
     let broker = context.cluster.state().broker(node).map_or_else(|| node.to_string(), |row| row.name);
     let message = format!("broker `{broker}` cannot serve all of release {version}: {error}");
     let next = "fix the cause, or copy the release to that broker's `/srv/selvedge`; it retries within 5 minutes";
-    Finding::new("release_unavailable", format!("{broker} {version}"), message, next)
+    Finding::new(
+        FindingKind::ReleaseUnavailable,
+        Subject::Release { broker: &broker, version: &version.to_string() },
+        message,
+        next,
+    )
 }
 
 #[cfg(test)]
@@ -134,6 +137,6 @@ mod tests {
 
     async fn is_reported(context: &Arc<JobsContext>) -> bool {
         let findings = crate::health::of_this_broker(context.clone()).await.unwrap();
-        findings.iter().any(|finding| finding.kind == "release_unavailable")
+        findings.iter().any(|finding| finding.is(FindingKind::ReleaseUnavailable))
     }
 }

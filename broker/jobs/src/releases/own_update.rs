@@ -14,7 +14,7 @@ use selvedge_domain::command::Subject;
 use selvedge_proto::control::{UpdatePhase, UpdateStatus};
 use selvedge_proto::jobs;
 use selvedge_proto::relay::BrokerUpdate;
-use selvedge_update::{Chunks, Offer, Role, Source, Stage, Status, Unsupported, Updater, host_id};
+use selvedge_update::{Chunks, Offer, Role, Source, Stage, Status, Unsupported, Updater, Version, host_id};
 
 use super::folder;
 use super::origin::{Origin, origins};
@@ -114,7 +114,7 @@ impl Source for AnyOrigin {
 #[derive(Default)]
 pub struct ReleaseStatus {
     /// Targets that it cannot serve.
-    pub findings: Mutex<Vec<Finding>>,
+    pub findings: Mutex<BTreeMap<Version, Finding>>,
     /// Its own update; none while it starts.
     pub update: Mutex<Option<BrokerUpdate>>,
 }

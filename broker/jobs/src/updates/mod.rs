@@ -9,14 +9,13 @@ pub mod observe;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use selvedge_api::health::Finding;
+use selvedge_api::health::{Finding, FindingKind, Subject};
 use selvedge_cluster::ProposeError;
 use selvedge_domain::command::{AdvanceUpdate, UpdateStep};
 use selvedge_domain::rows::UpdatePlan;
 use selvedge_domain::{Asker, Body, State};
 
 use crate::JobsContext;
-
 pub use backup::{back_up_on_request, check_backup};
 pub use driver::drive;
 pub use observe::observe;
@@ -32,7 +31,8 @@ pub(crate) fn findings(state: &State) -> Vec<Finding> {
         let Some(failure) = plan.failure else { continue };
         let message = format!("the update to {} has stopped, because {failure}", plan.target);
         let next = "correct the cause (runbook SE0170), then run `selvedge update resume`";
-        let finding = Finding::new("update_failed", failure.group.name(state), message, next);
+        let finding =
+            Finding::new(FindingKind::UpdateFailed, Subject::Named(&failure.group.name(state)), message, next);
         findings.insert(failure.group, finding.since(Some(failure.at_ms)));
     }
     findings.into_values().collect()
@@ -47,7 +47,7 @@ pub(crate) fn stalls(state: &State, now_ms: u64) -> Vec<Finding> {
         }
         let message = format!("the update to {} has stalled: {}", plan.target, plan.stall_reason);
         let next = "run `selvedge update` to see the groups that wait; correct the cause, or pause them";
-        let finding = Finding::new("update_stalled", plan.group.name(state), message, next);
+        let finding = Finding::new(FindingKind::UpdateStalled, Subject::Named(&plan.group.name(state)), message, next);
         findings.entry(plan.stall_reason).or_insert(finding.since(Some(plan.stalled_ms)));
     }
     findings.into_values().collect()

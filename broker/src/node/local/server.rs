@@ -11,8 +11,8 @@ use selvedge_cluster::{Cluster, ProposeError, Skew};
 use selvedge_domain::command::{BrokerKey, RaiseMinVersion, RecoverOwner, RewindTime};
 use selvedge_domain::rows::{BrokerRole, User};
 use selvedge_domain::state::IndexKey;
+use selvedge_domain::words::span;
 use selvedge_domain::{Asker, Body, State};
-use selvedge_proto::cause::rounded;
 use selvedge_proto::identity::{Anchors, Role, leaf_validity_ms, sha256};
 use selvedge_proto::tls::Renewable;
 
@@ -34,7 +34,7 @@ const SINCE_VERSION: u32 = 4;
 enum Error {
     #[error("the user `{0}` is disabled: choose another name with `--owner`")]
     UserDisabled(String),
-    #[error("this machine's clock is {} before the cluster was set up: correct the clock", rounded(*.by_s))]
+    #[error("this machine's clock is {} before the cluster was set up: correct the clock", span(.by_s.saturating_mul(1_000)))]
     BeforeSetup { by_s: u64 },
     #[error("this needs a majority of the voters ({0}): run `sudo selvedge doctor`")]
     NoMajority(#[source] selvedge_cluster::Error),

@@ -7,11 +7,12 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{Resource, getrlimit};
+use selvedge_domain::words::span;
 use selvedge_proto::cause::describe;
 use selvedge_proto::congestion::MissingBbr;
 use selvedge_storage::room::{FULL_PERCENT, RESERVE_BYTES_MAX, Usage};
 
-use super::{Report, bytes, span};
+use super::{Report, bytes};
 use crate::config::{Config, Valid};
 use crate::os::clock_is_synchronised;
 

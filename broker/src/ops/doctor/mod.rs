@@ -142,17 +142,6 @@ async fn of_config(config: &Valid<Config>, report: &mut Report) {
     cluster::journal(config, report).await;
 }
 
-/// Formats a time span for people.
-fn span(ms: u64) -> String {
-    match ms / 1_000 {
-        0 => format!("{ms} ms"),
-        seconds @ 1..=119 => format!("{seconds} s"),
-        seconds @ 120..=7_199 => format!("{} min", seconds / 60),
-        seconds @ 7_200..=172_799 => format!("{} h", seconds / 3_600),
-        seconds => format!("{} days", seconds / 86_400),
-    }
-}
-
 /// Formats a number of bytes for people.
 fn bytes(bytes: u64) -> String {
     match bytes {

@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use selvedge_cluster::at_rest::AtRest;
 use selvedge_domain::rows::{BrokerRole, WebCertificate};
+use selvedge_domain::words::span;
 use selvedge_proto::cause::describe;
 use selvedge_proto::identity::{self, Kind, SpiffeId};
 use selvedge_proto::tls::{self, Identity};
 use selvedge_storage::inspect;
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
-use super::{Report, span};
+use super::Report;
 use crate::config::{Config, Valid};
 use crate::issuer::{self, Issuer};
 use crate::node::{Home, identity_path};

@@ -10,6 +10,7 @@ use crate::command::warn;
 use crate::{NO, output};
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag().help("Print JSON, including intervals without activity"))]
 pub struct Args {
     /// Only this application, by name, URL or HOST:PORT
     #[arg(long, group = "subject")]
@@ -26,13 +27,10 @@ pub struct Args {
     /// How far to look back
     #[arg(long, value_parser = ["day", "week", "month"], default_value = "week")]
     period: String,
-    /// Print JSON, including intervals without activity
-    #[arg(long)]
-    json: bool,
 }
 
 pub async fn run(client: &Client, args: Args) -> anyhow::Result<ExitCode> {
-    let Args { app, connector, user, workload, period, json } = args;
+    let Args { app, connector, user, workload, period } = args;
     let given = [
         ("application", crate::command::policy::app::target::name(client, app).await?),
         ("connector", connector),
@@ -42,7 +40,7 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<ExitCode> {
     ];
     let query: Vec<_> = given.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
     let activity: Verbatim<Activity> = client.read("/api/v1/activity", &query).await?;
-    if json { output::json(&activity) } else { print(&activity) }?;
+    if output::is_json() { output::json(&activity) } else { print(&activity) }?;
     if activity.missing.is_empty() {
         return Ok(ExitCode::SUCCESS);
     }

@@ -21,11 +21,8 @@ use crate::{NO, output};
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// List channels, with the queued mail and last error at each broker
-    List {
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
+    #[command(arg = output::json_flag())]
+    List,
     /// Show a channel's settings
     Show(Show),
     /// Add a mail server, a Slack or Teams channel, a webhook or a heartbeat URL
@@ -33,12 +30,10 @@ pub enum Command {
     /// Delete a channel
     Delete(object::Delete),
     /// Send a test message from every broker; exits with 1 if the channel does not accept it
+    #[command(arg = output::json_flag())]
     Test {
         /// Name of the channel
         name: String,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
 }
 
@@ -81,15 +76,15 @@ pub struct Create {
 pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     let client = crate::command::client(global)?;
     match command {
-        Command::List { json } => list(&client, json).await,
+        Command::List => list(&client).await,
         Command::Show(show) => object::show(Kind::Channel, show, global).await,
         Command::Create(args) => create(&client, *args).await,
         Command::Delete(args) => args.run(Kind::Channel, global).await,
-        Command::Test { name, json } => test(&client, name, json).await,
+        Command::Test { name } => test(&client, name).await,
     }
 }
 
-async fn list(client: &Client, as_json: bool) -> anyhow::Result<ExitCode> {
+async fn list(client: &Client) -> anyhow::Result<ExitCode> {
     let mut rows = Vec::new();
     let mut failed = Vec::new();
     for one in client.brokers().await? {
@@ -99,7 +94,7 @@ async fn list(client: &Client, as_json: bool) -> anyhow::Result<ExitCode> {
         }
     }
     rows.sort_by_key(|row| (row.name.clone(), row.broker.clone()));
-    if as_json {
+    if output::is_json() {
         output::json(&json!({ "channels": rows }))?;
     } else {
         let row = |view: &Verbatim<ChannelView>| {
@@ -143,7 +138,7 @@ fn read(option: &str, path: Option<PathBuf>) -> anyhow::Result<Option<String>> {
     Ok(Some(text.trim_end_matches(['\r', '\n']).to_owned()))
 }
 
-async fn test(client: &Client, name: String, as_json: bool) -> anyhow::Result<ExitCode> {
+async fn test(client: &Client, name: String) -> anyhow::Result<ExitCode> {
     let body = TestChannel { name };
     let mut results: Vec<Verbatim<TestedChannel>> = Vec::new();
     for one in client.brokers().await? {
@@ -156,7 +151,7 @@ async fn test(client: &Client, name: String, as_json: bool) -> anyhow::Result<Ex
             }
         });
     }
-    if as_json {
+    if output::is_json() {
         output::json(&json!({ "results": results }))?;
     } else {
         for result in &results {

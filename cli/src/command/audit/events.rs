@@ -18,6 +18,7 @@ const ATTEMPTS_MAX: u32 = 30;
 
 /// Show the event log.
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag().help("Print one JSON object per line, including bookmarks"))]
 pub struct Args {
     /// Keep printing events as they happen; switches to another endpoint if one fails
     #[arg(long, short)]
@@ -25,9 +26,6 @@ pub struct Args {
     /// First event to show: a sequence number or EPOCH-SEQ (default: the oldest kept)
     #[arg(long, value_name = "POS")]
     from: Option<String>,
-    /// Print one JSON object per line, including bookmarks
-    #[arg(long)]
-    json: bool,
 }
 
 pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
@@ -59,7 +57,7 @@ async fn show(client: &Client, args: Args) -> anyhow::Result<()> {
                     if let Some(id) = event.position() {
                         from = Some(Id::new(id.epoch, id.seq + 1).to_string());
                     }
-                    say(&event, args.json)?;
+                    say(&event)?;
                 }
                 Ok(None) => break None,
                 Err(error) => break Some(error),
@@ -82,8 +80,8 @@ async fn open(client: &Client, args: &Args, from: Option<&String>) -> Result<Lin
     client.lines("/api/v1/events", &query).await
 }
 
-fn say(line: &Verbatim<LogLine>, as_json: bool) -> anyhow::Result<()> {
-    if as_json {
+fn say(line: &Verbatim<LogLine>) -> anyhow::Result<()> {
+    if output::is_json() {
         return output::json_line(line);
     }
     let LogLine::Event(event) = &**line else { return Ok(()) };

@@ -13,6 +13,7 @@ use crate::output;
 
 /// `selvedge flows`
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct Flows {
     /// How far to go back: `1d`, `2026-01-31` or `2026-01-31T08:00:00Z`, for example
     #[arg(long, value_name = "TIME", default_value = "1d", value_parser = crate::duration::parse_past)]
@@ -26,9 +27,6 @@ pub struct Flows {
     /// Only flows that the current policies do not permit
     #[arg(long)]
     unpermitted: bool,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 pub async fn run(args: Flows, global: &Global) -> anyhow::Result<ExitCode> {
@@ -42,7 +40,7 @@ pub async fn run(args: Flows, global: &Global) -> anyhow::Result<ExitCode> {
             && !(args.unpermitted && flow.permitted)
     };
     answer.retain(is_wanted);
-    if args.json {
+    if output::is_json() {
         output::json(&answer)?;
         return Ok(ExitCode::SUCCESS);
     }

@@ -34,6 +34,7 @@ const QUEUED_MAX: usize = 256;
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// Show the latest records of every broker
+    #[command(arg = output::json_flag().help("Print one JSON object per line"))]
     Tail {
         /// Keep printing new records as they become durable
         #[arg(long, short)]
@@ -41,11 +42,9 @@ pub enum Command {
         /// Number of existing records to show from each broker
         #[arg(long, short = 'n', default_value_t = 20)]
         lines: u64,
-        /// Print one JSON object per line
-        #[arg(long)]
-        json: bool,
     },
     /// Show all records of every broker since it last started, sorted by time
+    #[command(arg = output::json_flag().help("Print one JSON object per line"))]
     Show {
         /// Show only this stream, which may be from before the last start (see `--streams`)
         #[arg(long)]
@@ -56,9 +55,6 @@ pub enum Command {
         /// List the streams instead of records
         #[arg(long, conflicts_with = "stream")]
         streams: bool,
-        /// Print one JSON object per line
-        #[arg(long)]
-        json: bool,
     },
     /// Search the audit log by user, application, verdict and time
     #[command(aliases = ["search", "list", "ls", "log"])]
@@ -73,24 +69,24 @@ pub enum Command {
 
 pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Tail { follow, lines, json } => tail(&super::client(global)?, follow, lines, json).await,
-        Command::Show { streams: true, json, .. } => streams(&super::client(global)?, json).await,
-        Command::Show { stream, from, json, .. } => show(&super::client(global)?, stream, from, json).await,
+        Command::Tail { follow, lines } => tail(&super::client(global)?, follow, lines).await,
+        Command::Show { streams: true, .. } => streams(&super::client(global)?).await,
+        Command::Show { stream, from, .. } => show(&super::client(global)?, stream, from).await,
         Command::Query(query) => query::run(&super::client(global)?, query).await,
-        Command::Verify(Verify { lines: Some(file), pin, authorities, in_order, json, .. }) => {
-            lines::run(&file, &Signers::new(pin, authorities.as_deref(), global)?, in_order, json)
+        Command::Verify(Verify { lines: Some(file), pin, authorities, in_order, .. }) => {
+            lines::run(&file, &Signers::new(pin, authorities.as_deref(), global)?, in_order)
         }
         Command::Activity(args) => activity::run(&super::client(global)?, args).await,
         Command::Review(args) => review::run(&super::client(global)?, args).await,
-        Command::Verify(Verify { dir: Some(file), pin, authorities, json, .. })
+        Command::Verify(Verify { dir: Some(file), pin, authorities, .. })
             if file.is_file() || pin.is_some() || authorities.is_some() =>
         {
-            review::verify(&file, pin, authorities.as_deref(), global, json)
+            review::verify(&file, pin, authorities.as_deref(), global)
         }
         #[cfg(feature = "broker")]
-        Command::Verify(Verify { dir: Some(dir), json, .. }) => verify::run(dir, json).await,
+        Command::Verify(Verify { dir: Some(dir), .. }) => verify::run(dir).await,
         #[cfg(feature = "broker")]
-        Command::Verify(Verify { json, .. }) => verify::run(verify::installed_journal()?, json).await,
+        Command::Verify(Verify { .. }) => verify::run(verify::installed_journal()?).await,
         #[cfg(not(feature = "broker"))]
         Command::Verify(_) => anyhow::bail!("this build can only verify `--lines` and signed reviews"),
     }
@@ -98,6 +94,7 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
 
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("what").args(["dir", "lines"]))]
+#[command(arg = output::json_flag())]
 pub struct Verify {
     /// The `audit` directory in a broker's data directory, or a copy of it: checks every byte. Or a signed access review
     /// (default: the audit log of this machine's broker)
@@ -116,12 +113,9 @@ pub struct Verify {
     /// Also report records that are out of order, for a file in order of arrival
     #[arg(long, requires = "lines")]
     in_order: bool,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
-async fn tail(client: &Client, follow: bool, lines: u64, as_json: bool) -> anyhow::Result<ExitCode> {
+async fn tail(client: &Client, follow: bool, lines: u64) -> anyhow::Result<ExitCode> {
     let stop = shutdown::on_signal()?;
     let (sender, mut receiver) = mpsc::channel(QUEUED_MAX);
     let brokers = client.brokers().await?;
@@ -141,7 +135,7 @@ async fn tail(client: &Client, follow: bool, lines: u64, as_json: bool) -> anyho
             () = stop.cancelled() => break,
         };
         match next {
-            Some(Ok(record)) if follow => say(&record, as_json)?,
+            Some(Ok(record)) if follow => say(&record)?,
             Some(Ok(record)) => drop(recent.insert(order(&record), record)),
             Some(Err((name, result))) => {
                 open -= 1;
@@ -157,7 +151,7 @@ async fn tail(client: &Client, follow: bool, lines: u64, as_json: bool) -> anyho
         }
     }
     for record in recent.values() {
-        say(record, as_json)?;
+        say(record)?;
     }
     missed(failed)
 }
@@ -187,7 +181,7 @@ async fn follow_one(one: &Client, follow: bool, lines: u64, sender: &mpsc::Sende
     Ok(())
 }
 
-async fn show(client: &Client, stream: Option<String>, from: u64, as_json: bool) -> anyhow::Result<ExitCode> {
+async fn show(client: &Client, stream: Option<String>, from: u64) -> anyhow::Result<ExitCode> {
     let (mut journals, mut failed, mut answered) = (Vec::new(), 0, false);
     for one in client.brokers().await? {
         let name = one.name();
@@ -211,7 +205,7 @@ async fn show(client: &Client, stream: Option<String>, from: u64, as_json: bool)
     while let Some(journal) = journals.iter_mut().filter(|journal| journal.next.is_some()).min_by_key(|one| one.order())
     {
         if let Some(record) = journal.next.take() {
-            say(&record, as_json)?;
+            say(&record)?;
         }
         if let Err(error) = journal.advance().await {
             failed += 1;
@@ -263,7 +257,7 @@ async fn records(broker: &Client, stream: Option<String>, from: u64) -> Result<L
     broker.lines("/api/v1/audit", &query).await
 }
 
-async fn streams(client: &Client, as_json: bool) -> anyhow::Result<ExitCode> {
+async fn streams(client: &Client) -> anyhow::Result<ExitCode> {
     let (mut rows, mut failed) = (Vec::new(), 0);
     for one in client.brokers().await? {
         match one.read::<Verbatim<StreamList>>("/api/v1/audit/streams", &[]).await {
@@ -274,7 +268,7 @@ async fn streams(client: &Client, as_json: bool) -> anyhow::Result<ExitCode> {
             }
         }
     }
-    if as_json {
+    if output::is_json() {
         let rows: Vec<_> = rows.iter().map(|(endpoint, stream)| stream.with("endpoint", endpoint)).collect();
         output::json(&json!({ "streams": rows }))?;
     } else {
@@ -304,8 +298,8 @@ pub(super) fn order(record: &AuditLine) -> (u64, String, u64) {
     (record.time_ms, record.stream.clone(), record.seq)
 }
 
-pub(super) fn say(record: &Verbatim<AuditLine>, as_json: bool) -> anyhow::Result<()> {
-    if as_json {
+pub(super) fn say(record: &Verbatim<AuditLine>) -> anyhow::Result<()> {
+    if output::is_json() {
         return output::json_line(&record.with("id", format!("{}/{}", output::cell(&record.stream), record.seq)));
     }
     let at = output::moment(record.time_ms);

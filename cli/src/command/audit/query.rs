@@ -14,6 +14,8 @@ use crate::{duration, output};
 const RECORDS_DEFAULT: usize = 100;
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag().help("Print one JSON object per line"))]
+#[command(mut_arg("json", |json| json.default_value_if("output", "json", "true")))]
 pub struct Query {
     /// User, workload, device or administrator, by name or ID
     #[arg(long)]
@@ -43,9 +45,6 @@ pub struct Query {
     #[arg(short, long, alias = "format", value_name = "FORMAT")]
     #[arg(value_parser = ["text", "table", "json", "csv"], hide_possible_values = true)]
     output: Option<String>,
-    /// Print one JSON object per line
-    #[arg(long, default_value_if("output", "json", "true"))]
-    json: bool,
 }
 
 pub async fn run(client: &Client, query: Query) -> anyhow::Result<ExitCode> {
@@ -60,7 +59,7 @@ pub async fn run(client: &Client, query: Query) -> anyhow::Result<ExitCode> {
     ];
     parameters.extend(given.into_iter().filter_map(|(name, value)| Some((name, value?))));
     if query.output.as_deref() == Some("csv") {
-        anyhow::ensure!(!query.json, "`--json` cannot be combined with `-o csv`");
+        anyhow::ensure!(!output::is_json(), "`--json` cannot be combined with `-o csv`");
         return export(client, &parameters, query.limit.unwrap_or(usize::MAX)).await;
     }
     let brokers = client.brokers().await?;
@@ -90,9 +89,9 @@ pub async fn run(client: &Client, query: Query) -> anyhow::Result<ExitCode> {
     records.truncate(limit);
     // Oldest first, as in every log.
     for record in records.iter().rev() {
-        say(record, query.json)?;
+        say(record)?;
     }
-    if !query.json {
+    if !output::is_json() {
         match (records.is_empty(), more) {
             (true, _) if silent.is_empty() => output::line("no records found")?,
             (_, true) => output::line("... and older ones: narrow the search, or raise `--limit`")?,

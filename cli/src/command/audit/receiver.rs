@@ -18,22 +18,17 @@ use crate::{NO, output};
 #[command(after_help = "To add a receiver, use the console or apply a `kind: Receiver` file.")]
 pub enum Command {
     /// List receivers, with the backlog and last error at each broker
-    List {
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
+    #[command(arg = output::json_flag())]
+    List,
     /// Show a receiver's settings
     Show(Show),
     /// Delete a receiver
     Delete(object::Delete),
     /// Send one record of each kind from every broker; exits with 1 if these or real records fail
+    #[command(arg = output::json_flag())]
     Test {
         /// Name of the receiver
         name: String,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
     /// Send rejected records again; exits with 1 if some remain undelivered
     Resend(Rejected),
@@ -42,27 +37,25 @@ pub enum Command {
 }
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct Rejected {
     /// Name of the receiver
     name: String,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     let client = crate::command::client(global)?;
     match command {
-        Command::List { json } => list(&client, json).await,
+        Command::List => list(&client).await,
         Command::Show(show) => object::show(Kind::Receiver, show, global).await,
         Command::Delete(args) => args.run(Kind::Receiver, global).await,
-        Command::Test { name, json } => test(&client, &name, json).await,
+        Command::Test { name } => test(&client, &name).await,
         Command::Resend(args) => clear(&client, args, "/api/v1/receivers/resend", "resent").await,
         Command::Dismiss(args) => clear(&client, args, "/api/v1/receivers/dismiss", "dismissed").await,
     }
 }
 
-async fn list(client: &Client, as_json: bool) -> anyhow::Result<ExitCode> {
+async fn list(client: &Client) -> anyhow::Result<ExitCode> {
     let (mut rows, mut failed) = (Vec::new(), Vec::new());
     for one in client.brokers().await? {
         match one.read::<Verbatim<ReceiverList>>("/api/v1/receivers", &[]).await {
@@ -71,7 +64,7 @@ async fn list(client: &Client, as_json: bool) -> anyhow::Result<ExitCode> {
         }
     }
     rows.sort_by_key(|row| (row.name.clone(), row.broker.clone()));
-    if as_json {
+    if output::is_json() {
         output::json(&json!({ "receivers": rows }))?;
     } else {
         let row = |receiver: &Verbatim<ReceiverView>| {
@@ -98,7 +91,7 @@ async fn list(client: &Client, as_json: bool) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn test(client: &Client, name: &str, as_json: bool) -> anyhow::Result<ExitCode> {
+async fn test(client: &Client, name: &str) -> anyhow::Result<ExitCode> {
     let (body, mut results, mut ok) = (TestRequest { name: name.to_owned() }, Vec::new(), true);
     for one in client.brokers().await? {
         let result: Verbatim<Tested> =
@@ -106,7 +99,7 @@ async fn test(client: &Client, name: &str, as_json: bool) -> anyhow::Result<Exit
         ok &= result.ok;
         results.push(result);
     }
-    if as_json {
+    if output::is_json() {
         output::json(&json!({ "results": results }))?;
     } else {
         for result in &results {
@@ -135,7 +128,7 @@ async fn clear(client: &Client, args: Rejected, path: &str, verb: &str) -> anyho
             Err(error) => failure = Some(error),
         }
     }
-    if args.json && !results.is_empty() {
+    if output::is_json() && !results.is_empty() {
         output::json(&json!({ "results": results }))?;
     } else {
         for result in &results {

@@ -27,6 +27,7 @@ Examples:
 
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("subject").required(true), after_help = EXAMPLES)]
+#[command(arg = output::json_flag().help("The same as `-o signed`").conflicts_with("output"))]
 pub struct Args {
     /// Show who can reach this application, under which policy, and their last access
     #[arg(long, group = "subject")]
@@ -37,9 +38,6 @@ pub struct Args {
     /// `table`, `csv`, or `signed`: JSON that `audit verify` checks offline
     #[arg(short, long, value_enum, value_name = "FORMAT", default_value = "table", hide_possible_values = true)]
     output: Format,
-    /// The same as `-o signed`
-    #[arg(long, conflicts_with = "output")]
-    json: bool,
 }
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -55,7 +53,7 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<ExitCode> {
     let subject = app.map(ReviewSubject::Application).or(args.user.map(ReviewSubject::User));
     let signed: Verbatim<SignedReview> = client.ask("/api/v1/review", &subject).await?;
     let review = &signed.review;
-    let format = if args.json { Format::Signed } else { args.output };
+    let format = if output::is_json() { Format::Signed } else { args.output };
     match format {
         Format::Table => print(review)?,
         Format::Csv => output::print(&review.csv())?,
@@ -67,13 +65,7 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<ExitCode> {
     Ok(if review.missing.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(NO) })
 }
 
-pub fn verify(
-    file: &Path,
-    pin: Option<Pin>,
-    authorities: Option<&Path>,
-    global: &Global,
-    as_json: bool,
-) -> anyhow::Result<ExitCode> {
+pub fn verify(file: &Path, pin: Option<Pin>, authorities: Option<&Path>, global: &Global) -> anyhow::Result<ExitCode> {
     let text = read(file).with_context(|| format!("cannot read `{}`", file.display()))?;
     // From the text, which also rejects a field that appears twice.
     let SignedReview { review, signer, authority, signature } = serde_json::from_str(&text).with_context(|| {
@@ -85,7 +77,7 @@ pub fn verify(
     let signature = Signature { signer, authority, signature };
     let verified = signers.verify(|pin| signature.verify_review(&signed, &review.ca_chain, pin, review.time_ms));
     let verified = verified.map(|((), warning)| warning);
-    match (&verified, as_json) {
+    match (&verified, output::is_json()) {
         (Ok(None), true) => output::json(&json!({ "ok": true, "review": signed }))?,
         (Ok(Some(warning)), true) => output::json(&json!({ "ok": false, "why": warning, "review": signed }))?,
         (Err(error), true) => output::json(&json!({ "ok": false, "why": error.to_string() }))?,

@@ -19,7 +19,7 @@ pub fn installed_journal() -> anyhow::Result<PathBuf> {
     Ok(selvedge_broker::config::Config::load(file)?.data_dir.join("audit"))
 }
 
-pub async fn run(dir: PathBuf, as_json: bool) -> anyhow::Result<ExitCode> {
+pub async fn run(dir: PathBuf) -> anyhow::Result<ExitCode> {
     crate::hint::check_access(&dir)?;
     anyhow::ensure!(dir.is_dir(), "`{}` is not a directory", dir.display());
     let inside = dir.join("audit");
@@ -28,7 +28,7 @@ pub async fn run(dir: PathBuf, as_json: bool) -> anyhow::Result<ExitCode> {
     }
     let (report, gaps) = tokio::task::spawn_blocking(move || verify(&dir)).await??;
     let whole = report.broken.is_empty();
-    if as_json {
+    if output::is_json() {
         let stream = |stream: &audit::StreamReport| {
             json!({
                 "stream": stream.stream.to_string(), "first_seq": stream.first_seq, "records": stream.records,

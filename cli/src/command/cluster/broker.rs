@@ -34,11 +34,8 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     /// List brokers
-    List {
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
+    #[command(arg = output::json_flag())]
+    List,
     /// Show a broker
     Show(Show),
     /// Add a broker for high availability: prints a join token and the command to run on its machine
@@ -68,9 +65,9 @@ pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
         (command, _) => command,
     };
     match command {
-        Some(Command::List { json }) => {
+        Some(Command::List) => {
             let view = cluster::view(&crate::command::client(global)?).await?;
-            if json {
+            if output::is_json() {
                 output::json(&view)?
             } else {
                 table(&view)?

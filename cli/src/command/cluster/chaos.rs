@@ -33,6 +33,7 @@ pub enum Command {
 }
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct Run {
     /// A name from `selvedge chaos list`, a YAML file, or `all`
     #[arg(required = true, value_name = "SCENARIO")]
@@ -55,9 +56,6 @@ pub struct Run {
     /// Use link proxies, as without root
     #[arg(long)]
     proxies: bool,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 pub async fn run(command: Command) -> anyhow::Result<ExitCode> {
@@ -91,7 +89,7 @@ pub async fn run(command: Command) -> anyhow::Result<ExitCode> {
 }
 
 async fn run_all(args: Run) -> anyhow::Result<ExitCode> {
-    if args.json {
+    if output::is_json() {
         selvedge_client::terminal::output::begin_report();
     }
     let (text, deployment, policy) = read_deployment(args.config.as_deref())?;

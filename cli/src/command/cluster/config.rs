@@ -21,31 +21,25 @@ const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// Check a broker's configuration and report every problem; exits with 2 if there are any
+    #[command(arg = output::json_flag())]
     Check {
         #[command(flatten)]
         of: File,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
     /// Show every effective value, including defaults
+    #[command(arg = output::json_flag())]
     Show {
         #[command(flatten)]
         of: File,
         /// Show where each value comes from: default, FILE:LINE, environment variable or flag
         #[arg(long)]
         origin: bool,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
     /// Reload the configuration of the broker on this machine, like SIGHUP: certificates, log level, limits and audit retention
+    #[command(arg = output::json_flag())]
     Reload {
         #[command(flatten)]
         of: File,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
 }
 
@@ -120,19 +114,19 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
     let (Command::Check { of, .. } | Command::Show { of, .. } | Command::Reload { of, .. }) = &command;
     hint::check_access(&of.file)?;
     match command {
-        Command::Check { of, json } => check(&of, global, json),
-        Command::Show { of, origin, json } => show(&of, global, origin, json),
-        Command::Reload { of, json } => reload(&of, global, json).await,
+        Command::Check { of } => check(&of, global),
+        Command::Show { of, origin } => show(&of, global, origin),
+        Command::Reload { of } => reload(&of, global).await,
     }
 }
 
-fn check(of: &File, global: &Global, as_json: bool) -> anyhow::Result<ExitCode> {
+fn check(of: &File, global: &Global) -> anyhow::Result<ExitCode> {
     let read = Config::read(&of.flags.sources(&of.file, global));
     let problems = match &read {
         Ok(_) => &Vec::new(),
         Err(error) => &error.problems,
     };
-    if as_json {
+    if output::is_json() {
         let problems: Vec<Value> =
             problems.iter().map(|problem| json!({ "at": problem.at, "message": problem.message })).collect();
         output::json(&json!({ "ok": read.is_ok(), "problems": problems }))?;
@@ -149,9 +143,9 @@ fn check(of: &File, global: &Global, as_json: bool) -> anyhow::Result<ExitCode> 
     Ok(if read.is_ok() { ExitCode::SUCCESS } else { ExitCode::from(FAILED) })
 }
 
-fn show(of: &File, global: &Global, origin: bool, as_json: bool) -> anyhow::Result<ExitCode> {
+fn show(of: &File, global: &Global, origin: bool) -> anyhow::Result<ExitCode> {
     let loaded = Config::read(&of.flags.sources(&of.file, global))?;
-    if as_json {
+    if output::is_json() {
         let values = loaded.shown.iter().map(|shown| {
             json!({ "field": shown.field, "value": shown.value, "origin": shown.origin.to_string(),
                 "default": shown.origin == Origin::Default })
@@ -178,7 +172,7 @@ fn show(of: &File, global: &Global, origin: bool, as_json: bool) -> anyhow::Resu
     Ok(ExitCode::SUCCESS)
 }
 
-async fn reload(of: &File, global: &Global, as_json: bool) -> anyhow::Result<ExitCode> {
+async fn reload(of: &File, global: &Global) -> anyhow::Result<ExitCode> {
     let ops = Config::read(&of.flags.sources(&of.file, global))?.config.ops.bind;
     let client = selvedge_proto::http_client::plain().timeout(RELOAD_TIMEOUT).build()?;
     let answer = client.post(format!("http://{ops}/reload")).send().await;
@@ -187,7 +181,7 @@ async fn reload(of: &File, global: &Global, as_json: bool) -> anyhow::Result<Exi
     let (status, text) = (answer.status(), answer.text().await?);
     anyhow::ensure!(status.is_success(), "the broker kept its current configuration: {}", text.trim_end());
     let reloaded: Verbatim<Reloaded> = serde_json::from_str(&text).context("cannot read the broker's response")?;
-    if as_json {
+    if output::is_json() {
         output::json(&reloaded)?;
         return Ok(ExitCode::SUCCESS);
     }

@@ -11,21 +11,19 @@ use crate::args::Global;
 use crate::{FAILED, NO, install, output};
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct Args {
     #[command(flatten)]
     of: OfBroker,
     /// Show only warnings and errors
     #[arg(long, short)]
     quiet: bool,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
     let report = examine(&args.of, global).await?;
     let (warnings, errors) = (report.count(Level::Warning), report.count(Level::Error));
-    if args.json {
+    if output::is_json() {
         let mut value = json!(report);
         value["warnings"] = warnings.into();
         value["errors"] = errors.into();

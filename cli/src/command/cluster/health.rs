@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use selvedge_api::Verbatim;
 use selvedge_api::cluster::{BrokerView, ClusterView};
-use selvedge_api::health::{Finding, Health};
+use selvedge_api::health::{Finding, FindingKind, Health, Subject};
 use serde_json::json;
 
 use crate::api::Client;
@@ -15,17 +15,9 @@ use crate::{NO, output};
 /// Findings of one kind that are printed, so that thousands do not hide the others.
 const PRINTED_MAX: usize = 20;
 
-/// Show what is wrong in the cluster.
-#[derive(Debug, clap::Args)]
-pub struct Args {
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
-}
-
-pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
+pub async fn run(global: &Global) -> anyhow::Result<ExitCode> {
     let (findings, notes) = collect(&crate::command::client(global)?).await?;
-    if args.json {
+    if output::is_json() {
         output::json(&json!({ "healthy": findings.is_empty(), "findings": findings, "notes": notes }))?;
     } else if findings.is_empty() {
         output::line("healthy")?;
@@ -42,7 +34,7 @@ pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
             output::line(format_args!("and {hidden} more of these kinds; --json lists all"))?;
         }
     }
-    for note in notes.iter().take(if args.json { 0 } else { PRINTED_MAX }) {
+    for note in notes.iter().take(if output::is_json() { 0 } else { PRINTED_MAX }) {
         output::line(output::clean(&format!("note: {note}")))?;
     }
     Ok(if findings.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(NO) })
@@ -74,7 +66,7 @@ pub(crate) async fn collect(client: &Client) -> anyhow::Result<(Vec<Verbatim<Fin
                 answered = true;
                 notes.extend(answer.notes.iter().map(output::cell));
                 for finding in answer.take_rows() {
-                    findings.entry(key(&finding)).or_insert(finding);
+                    findings.entry(finding.key()).or_insert(finding);
                 }
             }
             Err(error) => failed.push((name, endpoint, output::chain(&error.into()))),
@@ -87,19 +79,14 @@ pub(crate) async fn collect(client: &Client) -> anyhow::Result<(Vec<Verbatim<Fin
     for (name, endpoint, why) in failed {
         let message = format!("broker `{name}` did not report its health: {why}");
         let next = format!("make sure that it runs, and that {endpoint} can be reached from here");
-        let finding = Verbatim::new(Finding::new("broker_silent", name, message, next));
+        let finding = Verbatim::new(Finding::new(FindingKind::BrokerSilent, Subject::Broker(name), message, next));
         // Unless the other brokers cannot reach it either.
-        findings.entry(key(&finding)).or_insert(finding);
+        findings.entry(finding.key()).or_insert(finding);
     }
     // A broker that is cut off runs, although the others say that it does not answer.
     let cut_off: Vec<_> =
-        findings.values().filter(|one| one.kind == "broker_cut_off").map(|one| one.subject.clone()).collect();
-    let is_known = |one: &Finding| one.kind == "broker_silent" && cut_off.contains(&one.subject);
+        findings.values().filter(|one| one.is(FindingKind::BrokerCutOff)).map(|one| one.subject.clone()).collect();
+    let is_known = |one: &Finding| one.is(FindingKind::BrokerSilent) && cut_off.contains(&one.subject);
     let findings: Vec<_> = findings.into_values().filter(|one| !is_known(one)).collect();
     Ok((findings, notes))
-}
-
-/// Brokers report the same problem with the same kind and subject.
-fn key(finding: &Finding) -> (String, String) {
-    (output::cell(&finding.kind), output::cell(&finding.subject))
 }

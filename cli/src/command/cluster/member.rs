@@ -27,6 +27,7 @@ use crate::{duration, output};
 const POLL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag().help("Print JSON, including the root key unless it is written to a file"))]
 pub struct Init {
     #[command(flatten)]
     of: OfBroker,
@@ -42,12 +43,10 @@ pub struct Init {
     /// Grace period: how long sessions then stay paused before they are closed
     #[arg(long, value_parser = duration::parse)]
     hold: Option<Duration>,
-    /// Print JSON, including the root key unless it is written to a file
-    #[arg(long)]
-    json: bool,
 }
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct Join {
     #[command(flatten)]
     of: OfBroker,
@@ -57,9 +56,6 @@ pub struct Join {
     /// Address of the web listener of a broker with the role `issuer`
     #[arg(long, value_name = "HOST:PORT")]
     via: String,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -97,7 +93,7 @@ pub fn init(init: Init, global: &Global) -> anyhow::Result<ExitCode> {
         }
         None => Some(made.root_key.reveal()),
     };
-    if init.json {
+    if output::is_json() {
         let file = init.root_key_out.as_ref().map(|path| path.display().to_string());
         output::json(&json!({
             "cluster_id": made.cluster_id, "pin": made.pin, "root_key": shown, "root_key_file": file,
@@ -129,7 +125,7 @@ pub async fn join(args: Join, global: &Global) -> anyhow::Result<ExitCode> {
     let config = args.of.load(global)?.config;
     let token = selvedge_client::terminal::prompt::secret(&args.token)?;
     let (node, anchors) = join_with(&config, &token, &args.via).await?;
-    if args.json {
+    if output::is_json() {
         output::json(&json!({ "node": node.to_string(), "cluster_id": hex::encode(anchors.cluster_id()) }))?;
     } else {
         output::line(format_args!(

@@ -63,11 +63,8 @@ pub enum Command {
     /// Replace a lost broker with a new one; if interrupted, run it again to continue
     Replace(member::Replace),
     /// Show members, roles, regions, leader, term, applied index and lag
-    Status {
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
+    #[command(arg = output::json_flag())]
+    Status,
     #[cfg(feature = "broker")]
     /// Diagnose the broker on this machine, running or not; exits with 1 on warnings, 2 on errors
     Doctor(doctor::Args),
@@ -91,6 +88,7 @@ pub enum Command {
     },
     /// Finalise an upgrade once every broker runs the new build; you cannot downgrade afterwards
     #[command(alias = "finalize")]
+    #[command(arg = output::json_flag())]
     Finalise {
         /// Do not write a backup first
         #[arg(long)]
@@ -98,9 +96,6 @@ pub enum Command {
         /// New cluster version (default: the newest that a broker supports)
         #[arg(id = "rules", value_name = "VERSION")]
         version: Option<u32>,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
     #[cfg(feature = "broker")]
     /// Save and inspect snapshots of the state
@@ -137,21 +132,20 @@ pub enum Command {
     /// Get an owner's token and invitation without signing in; run it as root on a voter
     RecoverOwner(rescue::RecoverOwner),
     /// Show or change the cluster's limits; lowering a limit removes nothing that exists
+    #[command(arg = output::json_flag())]
     Limit {
         /// Limit to change
         #[arg(value_parser = PossibleValuesParser::new(Limit::ALL.map(Limit::name)), requires = "value")]
         limit: Option<String>,
         /// New value
         value: Option<u64>,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
     /// Show or rotate the keys that encrypt stored secrets
     ///
     /// Brokers receive their keys automatically, including brokers that join later. After a broker was
     /// removed or compromised, use `--rotate`: every secret is re-encrypted within seconds and the previous keys are
     /// deleted.
+    #[command(arg = output::json_flag())]
     SecretKeys {
         /// Create new keys
         #[arg(long)]
@@ -159,11 +153,9 @@ pub enum Command {
         /// Rotate only the key of every broker (`brokers`) or only that of brokers that serve `web`
         #[arg(long, requires = "rotate", value_parser = PossibleValuesParser::new(SecretScope::ALL.map(SecretScope::name)))]
         scope: Option<String>,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
     /// Change how long brokers continue without a quorum
+    #[command(arg = output::json_flag())]
     Settings {
         /// Freshness lease: how long a broker forwards traffic without a quorum
         #[arg(long, value_parser = duration::parse)]
@@ -171,13 +163,11 @@ pub enum Command {
         /// Grace period: how long sessions then stay paused before they are closed
         #[arg(long, value_parser = duration::parse)]
         hold: Duration,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
 }
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct Token {
     /// Label for the token
     #[arg(long, default_value = "join")]
@@ -188,12 +178,10 @@ pub struct Token {
     /// How long the token is valid
     #[arg(long, value_parser = duration::parse, default_value = "1h")]
     life: Duration,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct DrainBroker {
     /// Name or node ID of the broker
     broker: String,
@@ -209,21 +197,16 @@ pub struct DrainBroker {
     /// Wait until the change is `committed` by a majority or `enforced` by every broker
     #[arg(long, value_enum, default_value_t, hide_possible_values = true)]
     wait: Wait,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct RemoveBroker {
     /// Name or node ID
     broker: String,
     /// Wait until the change is `committed` by a majority or `enforced` by every broker
     #[arg(long, value_enum, default_value_t, hide_possible_values = true)]
     wait: Wait,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
@@ -232,15 +215,15 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
         Command::Init(init) => return member::init(init, global),
         #[cfg(feature = "broker")]
         Command::Join(args) => return member::join(args, global).await,
-        Command::Token(Token { name, roles, life, json }) => {
-            return super::people::keys::join_token(name, roles.unwrap_or_default(), life, json, global).await;
+        Command::Token(Token { name, roles, life }) => {
+            return super::people::keys::join_token(name, roles.unwrap_or_default(), life, global).await;
         }
-        Command::AddLearner(Token { name, roles, life, json }) => {
+        Command::AddLearner(Token { name, roles, life }) => {
             let roles = roles.unwrap_or_else(|| LEARNER_ROLES.to_owned());
             if roles.split(',').any(|role| role.trim() == "voter") {
                 bail!("a learner cannot have the role `voter`; for a voter, use `selvedge cluster token`");
             }
-            return super::people::keys::join_token(name, roles, life, json, global).await;
+            return super::people::keys::join_token(name, roles, life, global).await;
         }
         #[cfg(feature = "broker")]
         Command::Replace(args) => return member::replace(args, global).await,
@@ -259,7 +242,7 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
         #[cfg(feature = "broker")]
         Command::RecoverOwner(args) => return rescue::recover_owner(args, global).await,
         Command::SetTime(args) => return release::set_time(args, global).await,
-        Command::Status { json } => return status(&super::client(global)?, json).await,
+        Command::Status => return status(&super::client(global)?).await,
         _ => {}
     }
     let client = super::client(global)?;
@@ -280,16 +263,16 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
         | Command::Snapshot(_)
         | Command::Restore(_)
         | Command::Recover(_) => Ok(ExitCode::SUCCESS),
-        Command::Drain(DrainBroker { broker, deadline, undo, detach, wait, json }) => {
+        Command::Drain(DrainBroker { broker, deadline, undo, detach, wait }) => {
             let node = node_of(&client, &broker).await?;
             let path = format!("/api/v1/cluster/brokers/{node}/drain");
             let deadline_ms = (!undo).then(|| u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX));
             let body = Drain { draining: !undo, deadline_ms };
             let answer = client.change(Method::POST, &path, &body, wait).await?;
             if undo || detach {
-                return super::changed(&answer, if undo { "accepting new sessions" } else { "draining" }, json);
+                return super::changed(&answer, if undo { "accepting new sessions" } else { "draining" });
             }
-            drained(&client, &node, json).await
+            drained(&client, &node).await
         }
         Command::Promote { broker } => {
             let path = format!("/api/v1/cluster/brokers/{}/promote", node_of(&client, &broker).await?);
@@ -297,10 +280,10 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
             output::line("promoted to voter")?;
             Ok(ExitCode::SUCCESS)
         }
-        Command::Remove(RemoveBroker { broker, wait, json }) => {
+        Command::Remove(RemoveBroker { broker, wait }) => {
             let path = format!("/api/v1/cluster/brokers/{}", node_of(&client, &broker).await?);
             let answer = client.change(Method::DELETE, &path, &(), wait).await?;
-            super::changed(&answer, "removed", json)
+            super::changed(&answer, "removed")
         }
         Command::Transfer { to } => {
             let to = match to {
@@ -313,10 +296,10 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
             output::line("leadership transferred")?;
             Ok(ExitCode::SUCCESS)
         }
-        Command::Finalise { no_backup, version, json } => {
+        Command::Finalise { no_backup, version } => {
             let view: ClusterView = client.read("/api/v1/cluster", &[]).await?;
             let Some(version) = version.or(view.version_next) else {
-                if json {
+                if output::is_json() {
                     output::json(&json!({ "version": view.version }))?;
                 } else {
                     output::line(format_args!("nothing to finalise: cluster version {} is the newest", view.version))?;
@@ -331,16 +314,16 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
             let query = [("backup", "false".to_owned())];
             let answer =
                 client.change_with(Method::PUT, "/api/v1/cluster/version", &query, &body, Wait::Committed).await?;
-            super::changed(&answer, &format!("upgraded to cluster version {version}"), json)
+            super::changed(&answer, &format!("upgraded to cluster version {version}"))
         }
-        Command::Limit { limit: Some(limit), value, json } => {
+        Command::Limit { limit: Some(limit), value } => {
             let body = NewLimit { limit: selvedge_api::named(&limit)?, value: value.context("specify the new value")? };
             let answer = client.change(Method::PUT, "/api/v1/cluster/limits", &body, Wait::Committed).await?;
-            super::changed(&answer, "limit changed", json)
+            super::changed(&answer, "limit changed")
         }
-        Command::Limit { limit: None, json, .. } => {
+        Command::Limit { limit: None, .. } => {
             let view: ClusterView = client.read("/api/v1/cluster", &[]).await?;
-            if json {
+            if output::is_json() {
                 output::json(&view.limits)?;
                 return Ok(ExitCode::SUCCESS);
             }
@@ -348,22 +331,22 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
             output::table(&["limit", "value"], Limit::ALL.map(row))?;
             Ok(ExitCode::SUCCESS)
         }
-        Command::SecretKeys { rotate: true, scope, json } => {
+        Command::SecretKeys { rotate: true, scope } => {
             let scopes =
                 scope.map_or_else(|| SecretScope::ALL.map(|scope| scope.name().to_owned()).to_vec(), |s| vec![s]);
             for scope in scopes {
                 let body = Rotate { scope: selvedge_api::named(&scope)? };
                 let answer = client.change(Method::POST, SECRET_KEYS, &body, Wait::Committed).await?;
-                super::changed(&answer, &format!("new key for `{scope}`"), json)?;
+                super::changed(&answer, &format!("new key for `{scope}`"))?;
             }
-            if !json {
+            if !output::is_json() {
                 output::line("Re-encrypting every secret; the previous keys are deleted afterwards.")?;
             }
             Ok(ExitCode::SUCCESS)
         }
-        Command::SecretKeys { json, .. } => {
+        Command::SecretKeys { .. } => {
             let view: Verbatim<SecretKeyList> = client.read(SECRET_KEYS, &[]).await?;
-            if json {
+            if output::is_json() {
                 output::json(&view)?;
                 return Ok(ExitCode::SUCCESS);
             }
@@ -383,10 +366,10 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
             )?;
             Ok(ExitCode::SUCCESS)
         }
-        Command::Settings { lease, hold, json } => {
+        Command::Settings { lease, hold } => {
             let body = Settings { lease_ms: Some(ms(lease)), hold_ms: Some(ms(hold)), journal_keep_ms: None };
             let answer = client.change(Method::PUT, "/api/v1/cluster/settings", &body, Wait::Committed).await?;
-            super::changed(&answer, "settings changed", json)
+            super::changed(&answer, "settings changed")
         }
     }
 }
@@ -396,7 +379,7 @@ pub(super) fn ms(duration: Duration) -> u64 {
 }
 
 /// Waits until a draining broker has no sessions left, and reports how many were cut.
-async fn drained(client: &Client, node: &str, as_json: bool) -> anyhow::Result<ExitCode> {
+async fn drained(client: &Client, node: &str) -> anyhow::Result<ExitCode> {
     let (mut heard, mut said) = (Instant::now(), None);
     loop {
         let view: ClusterView = client.read("/api/v1/cluster", &[]).await?;
@@ -407,7 +390,7 @@ async fn drained(client: &Client, node: &str, as_json: bool) -> anyhow::Result<E
             heard = Instant::now();
             if sessions == 0 {
                 let cut = row.sessions_cut.unwrap_or(0);
-                if as_json {
+                if output::is_json() {
                     output::json(&json!({ "node": node, "sessions_cut": cut }))?;
                 } else {
                     output::line(format_args!("drained sessions_cut={cut}"))?;
@@ -457,10 +440,10 @@ pub(super) async fn view(client: &Client) -> anyhow::Result<Verbatim<ClusterView
     Ok(view)
 }
 
-async fn status(client: &Client, as_json: bool) -> anyhow::Result<ExitCode> {
+async fn status(client: &Client) -> anyhow::Result<ExitCode> {
     let view = view(client).await?;
     let leader = view.brokers.iter().find(|row| row.leader).map(|row| &row.name);
-    if as_json {
+    if output::is_json() {
         output::json(&view.with("leader_name", leader))?;
         return Ok(ExitCode::SUCCESS);
     }

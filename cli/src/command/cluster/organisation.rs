@@ -19,11 +19,8 @@ pub enum Command {
     /// Change the name, logo or help contact; the others stay as they are
     Set(Set),
     /// Show the organisation
-    Show {
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
+    #[command(arg = output::json_flag())]
+    Show,
     /// Remove the name, logo and help contact
     Delete(Change),
 }
@@ -58,9 +55,9 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
             let deletes = vec![stored.context(NOT_SET)?.key()];
             change.apply(&client, ApplyRequest { deletes, ..request }).await
         }
-        Command::Show { json } => {
+        Command::Show => {
             let object = stored.context(NOT_SET)?;
-            if json {
+            if output::is_json() {
                 output::json(&objects::json(&object)?)?;
             } else {
                 output::line(logo::abridged(&objects::yaml(&object)?).trim_end())?;

@@ -9,9 +9,11 @@ use selvedge_api::machines::ReleaseAsked;
 
 use crate::api::Wait;
 use crate::args::Global;
+use crate::output;
 
 #[derive(Debug, clap::Args)]
 #[command(group(clap::ArgGroup::new("what").required(true).args(["device", "workload", "connector", "gateway", "agent", "portal", "everything"])))]
+#[command(arg = output::json_flag())]
 pub struct Release {
     /// Release a device, by ID or by a unique name
     #[arg(long, value_name = "DEVICE")]
@@ -35,22 +37,17 @@ pub struct Release {
     /// unless that revocation is known
     #[arg(long, value_name = "CLUSTER_ID")]
     everything: Option<String>,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct SetTime {
     /// Current time, e.g. `2026-03-01T12:00:00Z`; at most one minute ahead of the broker's own clock
     time: jiff::Timestamp,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 pub async fn release(args: Release, global: &Global) -> anyhow::Result<ExitCode> {
-    let Release { device, workload, connector, gateway, agent, portal, everything, json } = args;
+    let Release { device, workload, connector, gateway, agent, portal, everything } = args;
     let named = [
         ("device", device),
         ("workload", workload),
@@ -63,7 +60,7 @@ pub async fn release(args: Release, global: &Global) -> anyhow::Result<ExitCode>
     let body = ReleaseAsked { cluster_id: everything.filter(|_| subject.is_none()), subject };
     let answer =
         crate::command::client(global)?.change(Method::POST, "/api/v1/release", &body, Wait::Committed).await?;
-    crate::command::changed(&answer, "released", json)
+    crate::command::changed(&answer, "released")
 }
 
 pub async fn set_time(args: SetTime, global: &Global) -> anyhow::Result<ExitCode> {
@@ -71,5 +68,5 @@ pub async fn set_time(args: SetTime, global: &Global) -> anyhow::Result<ExitCode
     let body = NewTime { time_ms };
     let answer =
         crate::command::client(global)?.change(Method::POST, "/api/v1/cluster/time", &body, Wait::Committed).await?;
-    crate::command::changed(&answer, "cluster time set", args.json)
+    crate::command::changed(&answer, "cluster time set")
 }

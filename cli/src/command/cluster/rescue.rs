@@ -6,7 +6,7 @@ use anyhow::{Context as _, ensure};
 use reqwest::Method;
 use selvedge_api::people::{Invited, NewUser, UserReset};
 use selvedge_broker::node::{self, local};
-use selvedge_proto::cause::rounded;
+use selvedge_types::span;
 use serde_json::json;
 
 use super::config::OfBroker;
@@ -16,6 +16,7 @@ use crate::context::{Context, Contexts, Token};
 use crate::output;
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct RecoverOwner {
     /// Local user to invite as an owner; an existing user's passkey or password is reset
     #[arg(long, value_name = "USER", default_value = "recovery-owner")]
@@ -25,21 +26,16 @@ pub struct RecoverOwner {
     finalise: bool,
     #[command(flatten)]
     of: OfBroker,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct RewindTime {
     /// First finalise the upgrade to cluster version 4; older releases then no longer start
     #[arg(long)]
     finalise: bool,
     #[command(flatten)]
     of: OfBroker,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 pub async fn recover_owner(args: RecoverOwner, global: &Global) -> anyhow::Result<ExitCode> {
@@ -73,7 +69,7 @@ pub async fn recover_owner(args: RecoverOwner, global: &Global) -> anyhow::Resul
         }
     };
     let invited: Invited = invited.with_context(|| format!("{saved}, but cannot invite `{owner}`"))?;
-    if args.json {
+    if output::is_json() {
         output::json(&json!({ "context": name, "user": owner, "invitation": invited.invitation }))?;
     } else {
         output::line(format_args!(
@@ -102,7 +98,7 @@ pub async fn rewind_time(args: RewindTime, global: &Global) -> anyhow::Result<Ex
         local::finalise(&config.data_dir).await?;
     }
     let by_ms = local::rewind_time(&config.data_dir).await?;
-    if args.json {
+    if output::is_json() {
         output::json(&json!({ "rewound_ms": by_ms }))?;
     } else if by_ms == 0 {
         output::line("nothing changed: cluster time is not ahead of this machine's clock")?;
@@ -111,7 +107,7 @@ pub async fn rewind_time(args: RewindTime, global: &Global) -> anyhow::Result<Ex
             "took cluster time back by {}\nBrokers replace their certificates within a minute, and machines reconnect by \
              themselves.\nSign-ins and tokens that expired meanwhile stay expired; `sudo selvedge cluster recover-owner` \
              replaces yours.",
-            rounded(by_ms / 1_000)
+            span(by_ms)
         ))?;
     }
     Ok(ExitCode::SUCCESS)

@@ -15,22 +15,18 @@ use crate::output;
 #[derive(Debug, clap::Subcommand)]
 pub enum Snapshot {
     /// Save the state of this machine's broker, running or not, to a new file; store the file like a secret
+    #[command(arg = output::json_flag())]
     Save {
         /// File to create; must not exist yet
         file: PathBuf,
         #[command(flatten)]
         of: OfBroker,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
     /// Read and verify an entire snapshot, and show its cluster, position and time
+    #[command(arg = output::json_flag())]
     Inspect {
         /// Snapshot file
         file: PathBuf,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
 }
 
@@ -70,6 +66,7 @@ pub struct Recover {
 }
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag().help("Print JSON, including the token unless it is written to a file"))]
 struct Common {
     /// Records of later revocations: data directories of stopped brokers, or files with audit records or the output of
     /// `selvedge events --json`
@@ -78,28 +75,25 @@ struct Common {
     /// Write the new owner's token to this file (mode 0600) instead of printing it
     #[arg(long, value_name = "FILE")]
     token_out: Option<PathBuf>,
-    /// Print JSON, including the token unless it is written to a file
-    #[arg(long)]
-    json: bool,
 }
 
 pub async fn snapshot(command: Snapshot, global: &Global) -> anyhow::Result<ExitCode> {
-    let (head, file, json) = match command {
-        Snapshot::Save { file, of, json } => {
+    let (head, file) = match command {
+        Snapshot::Save { file, of } => {
             let data_dir = of.load(global)?.config.data_dir.clone();
             let (from, to) = (data_dir.clone(), file.clone());
             let head = tokio::task::spawn_blocking(move || save_at_rest(&from, &to)).await?;
             let failed = || format!("cannot save the state in `{}` to `{}`", data_dir.display(), file.display());
-            (head.with_context(failed)?, file, json)
+            (head.with_context(failed)?, file)
         }
-        Snapshot::Inspect { file, json } => {
+        Snapshot::Inspect { file } => {
             let path = file.clone();
             let head = tokio::task::spawn_blocking(move || SnapshotHead::read(&path)).await?;
             let failed = || format!("`{}` is not a usable snapshot (SE0120)", file.display());
-            (head.with_context(failed)?, file, json)
+            (head.with_context(failed)?, file)
         }
     };
-    if json {
+    if output::is_json() {
         output::json(&head)?;
         return Ok(ExitCode::SUCCESS);
     }
@@ -136,12 +130,11 @@ pub async fn recover(args: Recover, global: &Global) -> anyhow::Result<ExitCode>
     let Recover { of, from, rolled_back, issuer, common } = args;
     if rolled_back {
         let config = of.load(global)?.config;
-        let json = common.json;
         let old = crate::install::SetAside::new(&of.config, &config)?;
         let begun = begin(&of, RestoreFrom::RolledBack(old.dir.clone()), issuer, common, global).await;
         if begun.is_err() {
             old.undo(&config)?;
-        } else if !json {
+        } else if !output::is_json() {
             old.finish(&config).await?;
         }
         return begun;
@@ -157,7 +150,7 @@ async fn begin(
     global: &Global,
 ) -> anyhow::Result<ExitCode> {
     let config = of.load(global)?.config;
-    let Common { revocations, token_out, json } = common;
+    let Common { revocations, token_out } = common;
     if let Some(path) = token_out.as_ref().filter(|path| path.exists()) {
         anyhow::bail!("`{}` already exists", path.display());
     }
@@ -176,7 +169,7 @@ async fn begin(
         }
         None => Some(restored.owner_token.as_str()),
     };
-    if json {
+    if output::is_json() {
         let beyond = &restored.beyond;
         let file = token_out.as_ref().map(|path| path.display().to_string());
         output::json(&json!({

@@ -30,11 +30,8 @@ Examples:
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// List agents with their modes, and their overhead as measured within the last ten minutes
-    List {
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
+    #[command(arg = output::json_flag())]
+    List,
     /// Show an agent
     Show(Show),
     /// Add an agent: prints a join token and the command to run on its machine
@@ -56,6 +53,7 @@ pub enum Command {
     Standby(File),
     /// Set the mode of a host, a site or a policy
     #[command(after_help = MODE_EXAMPLES)]
+    #[command(arg = output::json_flag())]
     Mode {
         /// The new mode
         #[arg(value_enum)]
@@ -65,17 +63,12 @@ pub enum Command {
         /// A change that begins to enforce rolls back after this long, unless it is confirmed
         #[arg(long, value_name = "TIME", value_parser = duration::parse, default_value = "5m")]
         confirm_within: Duration,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
     /// Confirm a new enforcement, so that it does not roll back
+    #[command(arg = output::json_flag())]
     Confirm {
         #[command(flatten)]
         subject: Subject,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
 }
 
@@ -149,14 +142,14 @@ pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode
         Command::Create(args) => return machine::create(Kind::Agent, args, global).await,
         Command::Revoke(which) => return revoke::run(Kind::Agent, which, global).await,
         Command::Delete(args) => return machine::delete::<AgentView>(Kind::Agent, args, global).await,
-        Command::List { json } => list(&crate::command::client(global)?.read("/api/v1/agents", &[]).await?, json)?,
-        Command::Mode { mode, subject, confirm_within, json } => {
+        Command::List => list(&crate::command::client(global)?.read("/api/v1/agents", &[]).await?)?,
+        Command::Mode { mode, subject, confirm_within } => {
             let is_one_end = matches!(mode, Mode::Enforce) && subject.host.is_some();
             let (client, within_ms) = (crate::command::client(global)?, confirm_within.as_millis() as u64);
             let body = NewMode { subject: subject.text(), mode: mode.into(), confirm_within_ms: Some(within_ms) };
             let answer = client.change(Method::POST, "/api/v1/agents/mode", &body, Wait::Committed).await?;
-            let code = crate::command::changed(&answer, "mode set", json)?;
-            if !json {
+            let code = crate::command::changed(&answer, "mode set")?;
+            if !output::is_json() {
                 let all: AgentList = client.read("/api/v1/agents", &[]).await?;
                 let is_shown = |mode: &&ModeView| mode.subject == body.subject || mode.until_ms.is_some();
                 all.modes.iter().filter(is_shown).try_for_each(|mode| output::line(in_words(mode)))?;
@@ -168,17 +161,17 @@ pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode
             }
             return Ok(code);
         }
-        Command::Confirm { subject, json } => {
+        Command::Confirm { subject } => {
             let (client, body) = (crate::command::client(global)?, Confirmation { subject: subject.text() });
             let answer = client.change(Method::POST, "/api/v1/agents/confirm", &body, Wait::Committed).await?;
-            return crate::command::changed(&answer, "confirmed", json);
+            return crate::command::changed(&answer, "confirmed");
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn list(answer: &Verbatim<AgentList>, json: bool) -> anyhow::Result<()> {
-    if json {
+fn list(answer: &Verbatim<AgentList>) -> anyhow::Result<()> {
+    if output::is_json() {
         return output::json(answer);
     }
     let row = |agent: &AgentView| {

@@ -22,11 +22,8 @@ use crate::output;
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// List connectors and the brokers they are connected to
-    List {
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
+    #[command(arg = output::json_flag())]
+    List,
     /// Show a connector
     Show(Show),
     /// Add a connector: prints a join token and the command to run on its machine
@@ -42,19 +39,18 @@ pub enum Command {
     /// Check a connector's configuration file
     Check(Run),
     /// Move a connector to another connector group
+    #[command(arg = output::json_flag())]
     Move {
         /// Name or ID of the connector
         connector: String,
         /// Connector group to move it to
         #[arg(long)]
         group: String,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
 }
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct Enrol {
     /// Address of a broker's web listener (default: those in the join token)
     #[arg(long, value_name = "HOST:PORT")]
@@ -68,9 +64,6 @@ pub struct Enrol {
     /// State directory for the identity, created with mode 0700
     #[arg(long, value_name = "DIR")]
     state: PathBuf,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -90,7 +83,7 @@ pub async fn enrol(args: Enrol, kind: EnrolKind) -> anyhow::Result<ExitCode> {
     let former = Retirement::sign(&args.state).ok();
     let state = selvedge_client::command::enrol_at(args.web, &secret, kind, args.name, &args.state).await?;
     crate::install::retire_replaced(former, &state).await;
-    selvedge_client::command::say_enrolled(&state, &args.state, args.json)?;
+    selvedge_client::command::say_enrolled(&state, &args.state)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -103,21 +96,21 @@ pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode
             output::line("the configuration is valid")?;
             Ok(ExitCode::SUCCESS)
         }
-        Command::Move { connector, group, json } => {
+        Command::Move { connector, group } => {
             let body = Move { connector, group };
             let client = crate::command::client(global)?;
             let answer: Verbatim<Moved> =
                 client.change(Method::POST, "/api/v1/connectors/move", &body, Wait::Committed).await?;
-            if let (Some(warning), false) = (answer.warning.as_deref(), json) {
+            if let (Some(warning), false) = (answer.warning.as_deref(), output::is_json()) {
                 crate::command::warn(format_args!("warning: {warning}"));
             }
-            crate::command::changed(&answer.map(|moved| moved.changed), "moved", json)
+            crate::command::changed(&answer.map(|moved| moved.changed), "moved")
         }
         Command::Show(show) => show.run::<ConnectorView>(global).await,
         Command::Create(args) => machine::create(Kind::Connector, args, global).await,
         Command::Revoke(which) => revoke::run(Kind::Connector, which, global).await,
         Command::Delete(args) => machine::delete::<ConnectorView>(Kind::Connector, args, global).await,
-        Command::List { json } => {
+        Command::List => {
             let answer: Verbatim<ConnectorList> =
                 crate::command::client(global)?.read("/api/v1/connectors", &[]).await?;
             let row = |connector: &ConnectorView| {
@@ -160,7 +153,7 @@ pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode
                 "build",
                 "address",
             ];
-            output::list(&answer, &headers, row, json)?;
+            output::list(&answer, &headers, row)?;
             Ok(ExitCode::SUCCESS)
         }
     }

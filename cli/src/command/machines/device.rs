@@ -16,13 +16,11 @@ use crate::output;
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// List devices
+    #[command(arg = output::json_flag())]
     List {
         /// Only devices of this user
         #[arg(long)]
         user: Option<String>,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
     /// Show a device
     Show(Show),
@@ -45,7 +43,7 @@ pub enum Command {
 
 pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
-        Command::List { user, json } => list(user, json, global).await,
+        Command::List { user } => list(user, global).await,
         Command::Show(show) => show.run::<DeviceView>(global).await,
         Command::Code(command) => keys::code(command, global).await,
         Command::Delete(args) => {
@@ -54,12 +52,12 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
         Command::Disable(which) => set("device", "disable", which, global).await,
         Command::Enable(which) => set("device", "enable", which, global).await,
         Command::Revoke(which) => revoke::run(Kind::Device, which, global).await,
-        Command::Posture(Show { name, json }) => posture(&name, json, global).await,
+        Command::Posture(Show { name }) => posture(&name, global).await,
         Command::Report(report) => super::report::run(report, global).await,
     }
 }
 
-async fn list(user: Option<String>, as_json: bool, global: &Global) -> anyhow::Result<ExitCode> {
+async fn list(user: Option<String>, global: &Global) -> anyhow::Result<ExitCode> {
     let query = Vec::from_iter(user.map(|user| ("user", user)));
     let answer: Verbatim<DeviceList> = crate::command::client(global)?.read("/api/v1/devices", &query).await?;
     let row = |it: &DeviceView| {
@@ -86,15 +84,15 @@ async fn list(user: Option<String>, as_json: bool, global: &Global) -> anyhow::R
         "serial",
         "last seen",
     ];
-    output::list(&answer, &headers, row, as_json)?;
+    output::list(&answer, &headers, row)?;
     Ok(ExitCode::SUCCESS)
 }
 
-async fn posture(name: &str, as_json: bool, global: &Global) -> anyhow::Result<ExitCode> {
+async fn posture(name: &str, global: &Global) -> anyhow::Result<ExitCode> {
     let client = crate::command::client(global)?;
     let id = lookup::id::<DeviceView>(&client, name, &[]).await?;
     let answer: Verbatim<PostureView> = client.read(&format!("/api/v1/devices/{id}/posture"), &[]).await?;
-    if as_json {
+    if output::is_json() {
         output::json(&answer)?;
         return Ok(ExitCode::SUCCESS);
     }

@@ -20,11 +20,8 @@ use crate::output;
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// List gateways
-    List {
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
+    #[command(arg = output::json_flag())]
+    List,
     /// Show a gateway
     Show(Show),
     /// Add a gateway: prints a join token and the command to run on its machine
@@ -66,18 +63,13 @@ pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode
         Command::Create(args) => return machine::create(Kind::Gateway, args, global).await,
         Command::Revoke(which) => return revoke::run(Kind::Gateway, which, global).await,
         Command::Delete(args) => return machine::delete::<GatewayView>(Kind::Gateway, args, global).await,
-        Command::List { json } => {
+        Command::List => {
             let answer: Verbatim<GatewayList> = crate::command::client(global)?.read("/api/v1/gateways", &[]).await?;
             let row = |gateway: &GatewayView| {
                 let it = machine::shown(&gateway.machine);
                 output::cells![it.id, it.name, gateway.site, it.up, it.revoked, it.held, it.build, it.address]
             };
-            output::list(
-                &answer,
-                &["id", "name", "site", "up", "revoked", "quarantined", "build", "address"],
-                row,
-                json,
-            )?;
+            output::list(&answer, &["id", "name", "site", "up", "revoked", "quarantined", "build", "address"], row)?;
         }
     }
     Ok(ExitCode::SUCCESS)

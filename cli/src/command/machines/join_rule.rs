@@ -16,12 +16,10 @@ use crate::output;
 #[command(after_help = "To add a join rule, use the console or apply a `kind: JoinRule` file.")]
 pub enum Command {
     /// List join rules, and check that their issuers' keys can be fetched; with a name, list its machines
+    #[command(arg = output::json_flag())]
     List {
         /// Name of a rule
         name: Option<String>,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
     /// Show a join rule, and the machines that have joined with it
     Show(Show),
@@ -31,16 +29,16 @@ pub enum Command {
 
 pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
-        Command::List { name, json } => list(name, json, global).await,
+        Command::List { name } => list(name, global).await,
         Command::Show(show) => show.run::<JoinRuleView>(global).await,
         Command::Delete(args) => args.run(Kind::JoinRule, global).await,
     }
 }
 
-async fn list(name: Option<String>, json: bool, global: &Global) -> anyhow::Result<ExitCode> {
+async fn list(name: Option<String>, global: &Global) -> anyhow::Result<ExitCode> {
     let mut answer: Verbatim<JoinRuleList> = crate::command::client(global)?.read("/api/v1/join-rules", &[]).await?;
     match name {
-        None if json => output::json(&answer)?,
+        None if output::is_json() => output::json(&answer)?,
         None => output::table(
             &["name", "issuer", "joins as", "identities", "published", "problem"],
             answer.join_rules.iter().map(rule),
@@ -48,7 +46,7 @@ async fn list(name: Option<String>, json: bool, global: &Global) -> anyhow::Resu
         Some(name) => {
             let rule = answer.take_rows().into_iter().find(|rule| rule.name.eq_ignore_ascii_case(&name));
             let rule = rule.with_context(|| format!("join rule `{name}` not found"))?;
-            if json {
+            if output::is_json() {
                 output::json(&rule)?;
             } else {
                 output::table(

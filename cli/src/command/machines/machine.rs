@@ -22,18 +22,17 @@ use crate::lookup::{self, Named};
 use crate::{duration, output};
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct Delete {
     /// Name or ID
     pub name: String,
     /// Revoke it first, which closes its sessions
     #[arg(long)]
     pub force: bool,
-    /// Print JSON
-    #[arg(long)]
-    pub json: bool,
 }
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct Create {
     /// Name of the new machine (default: its host name)
     name: Option<String>,
@@ -49,14 +48,11 @@ pub struct Create {
     /// Revoke and delete the existing machine of this name now; not for workloads
     #[arg(long, requires = "name")]
     replace: bool,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 /// Prints a join token, with the command for the new machine.
 pub async fn create(kind: Kind, args: Create, global: &Global) -> anyhow::Result<ExitCode> {
-    let Create { name, group, uses, life, replace, json } = args;
+    let Create { name, group, uses, life, replace } = args;
     let replaced = match name.as_deref().filter(|_| replace) {
         Some(name) => Some(id_of(kind, name, global).await?),
         None => None,
@@ -68,7 +64,7 @@ pub async fn create(kind: Kind, args: Create, global: &Global) -> anyhow::Result
     };
     let machine = name.clone().filter(|_| kind != Kind::Workload && uses == 1);
     let key = NewKey { kind, target, name, uses, life, ephemeral: false };
-    let code = keys::create(key, machine.as_deref(), json, global).await?;
+    let code = keys::create(key, machine.as_deref(), global).await?;
     if let Some(id) = replaced {
         remove(kind, id, crate::command::client(global)?)
             .await
@@ -154,7 +150,7 @@ pub async fn delete<T: Named>(kind: Kind, mut args: Delete, global: &Global) -> 
         if row.is_active() {
             let body = Revoke { subject: format!("{noun}/{}", args.name) };
             client.change::<IgnoredAny>(Method::POST, "/api/v1/revoke", &body, Wait::Committed).await?;
-            revoke::warn_about_effects(&client, kind, args.json).await;
+            revoke::warn_about_effects(&client, kind).await;
         }
     } else if !named.is_empty() && named.iter().all(|row| row.is_active()) {
         bail!("{noun} `{}` is not revoked: revoke it first, or add `--force` to do both", args.name);
@@ -162,7 +158,7 @@ pub async fn delete<T: Named>(kind: Kind, mut args: Delete, global: &Global) -> 
     let body = Deletion::new(KeyKind::from(kind).into(), args.name).context("this kind cannot be deleted")?;
     match client.change(Method::POST, &format!("/api/v1/{noun}s/delete"), &body, Wait::Committed).await {
         Err(error) if args.force => Err(error).context(format!("the {noun} is revoked, but was not deleted")),
-        answer => crate::command::changed(&answer?, "deleted", args.json),
+        answer => crate::command::changed(&answer?, "deleted"),
     }
 }
 

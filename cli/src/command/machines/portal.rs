@@ -20,11 +20,8 @@ use crate::output;
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// List portals
-    List {
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
+    #[command(arg = output::json_flag())]
+    List,
     /// Show a portal
     Show(Show),
     /// Add a portal: prints a join token and the command to run on its machine
@@ -77,7 +74,7 @@ pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode
         Command::Revoke(which) => return revoke::run(Kind::Portal, which, global).await,
         Command::Delete(args) => return machine::delete::<PortalView>(Kind::Portal, args, global).await,
         Command::Token(command) => return crate::command::people::portal_token::run(command, global).await,
-        Command::List { json } => {
+        Command::List => {
             let answer: Verbatim<PortalList> = crate::command::client(global)?.read("/api/v1/portals", &[]).await?;
             let row = |portal: &PortalView| {
                 let it = machine::shown(&portal.machine);
@@ -94,7 +91,7 @@ pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode
                 ]
             };
             let headers = ["id", "name", "group", "start page", "up", "revoked", "quarantined", "build", "address"];
-            output::list(&answer, &headers, row, json)?;
+            output::list(&answer, &headers, row)?;
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -11,6 +11,7 @@ use crate::args::Global;
 use crate::output;
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct Readmit {
     /// ID of the request; without it, lists the requests
     request: Option<String>,
@@ -20,21 +21,18 @@ pub struct Readmit {
     /// Permanently reject the request instead
     #[arg(long, requires = "request", conflicts_with = "target")]
     reject: bool,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 pub async fn run(args: Readmit, global: &Global) -> anyhow::Result<ExitCode> {
-    let Readmit { request, target, reject, json } = args;
+    let Readmit { request, target, reject } = args;
     let client = crate::command::client(global)?;
     let Some(request) = request else {
         let answer: Verbatim<ReadmissionList> = client.read("/api/v1/readmissions", &[]).await?;
         let row = |it: &ReadmissionView| output::cells![it.id, it.subject, it.name, it.address, it.reason];
-        output::list(&answer, &["id", "identity", "name", "address", "reason"], row, json)?;
+        output::list(&answer, &["id", "identity", "name", "address", "reason"], row)?;
         return Ok(ExitCode::SUCCESS);
     };
     let body = ReadmissionAnswer { request, target, reject };
     let answer = client.change(Method::POST, "/api/v1/readmit", &body, Wait::Committed).await?;
-    crate::command::changed(&answer, if reject { "rejected" } else { "readmitted" }, json)
+    crate::command::changed(&answer, if reject { "rejected" } else { "readmitted" })
 }

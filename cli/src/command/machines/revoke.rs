@@ -24,15 +24,15 @@ pub async fn run(kind: Kind, which: Which, global: &Global) -> anyhow::Result<Ex
     let body = Revoke { subject: format!("{}/{}", kind.name(), which.name) };
     let client = crate::command::client(global)?;
     let answer = client.change(Method::POST, "/api/v1/revoke", &body, which.wait).await?;
-    warn_about_effects(&client, kind, which.json).await;
-    crate::command::changed(&answer, &format!("{} `{}` revoked", kind.name(), output::clean(&which.name)), which.json)
+    warn_about_effects(&client, kind).await;
+    crate::command::changed(&answer, &format!("{} `{}` revoked", kind.name(), output::clean(&which.name)))
 }
 
-pub(crate) async fn warn_about_effects(client: &Client, kind: Kind, as_json: bool) {
+pub(crate) async fn warn_about_effects(client: &Client, kind: Kind) {
     if kind == Kind::Portal {
         super::phone::warn_about_new_key(client).await;
     }
-    if kind == Kind::Device && !as_json {
+    if kind == Kind::Device && !output::is_json() {
         crate::command::warn(
             "note: a browser on that device stays signed in; if it is lost, also run `selvedge user sign-out USER`",
         );

@@ -15,6 +15,7 @@ use crate::output;
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// List active sessions
+    #[command(arg = output::json_flag())]
     List {
         /// Only sessions of this user
         #[arg(long)]
@@ -22,9 +23,6 @@ pub enum Command {
         /// Only sessions to this application, by name, URL or host
         #[arg(long)]
         app: Option<String>,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
     /// Show a session
     #[command(mut_arg("name", |arg| arg.value_name("SESSION").help("ID of the session")))]
@@ -32,36 +30,34 @@ pub enum Command {
     /// Close a session, or all sessions of a user; to prevent new ones, disable the user or device, or change the policies
     #[command(group = clap::ArgGroup::new("which").required(true).args(["session", "user"]))]
     #[command(aliases = ["delete", "revoke", "kill", "terminate", "end"])]
+    #[command(arg = output::json_flag())]
     Close {
         /// ID of the session, from `selvedge session list`
         session: Option<String>,
         /// Close all sessions of this user (NAME or DIRECTORY/NAME)
         #[arg(long)]
         user: Option<String>,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
 }
 
 pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     let client = crate::command::client(global)?;
     match command {
-        Command::List { user, app, json } => list(&client, user, app, json).await,
-        Command::Show(Show { name, json }) => {
+        Command::List { user, app } => list(&client, user, app).await,
+        Command::Show(Show { name }) => {
             let (sessions, failed) = fetch(&client).await?;
             let Some(found) = sessions.iter().find(|it| is_same(&it.view.session.session, &name)) else {
                 complete(&failed)?;
                 anyhow::bail!("session `{name}` not found; if it has ended, see `selvedge audit query --id {name}`");
             };
-            output::details(&found.view.with("endpoint", &found.endpoint), json)?;
+            output::details(&found.view.with("endpoint", &found.endpoint))?;
             Ok(ExitCode::SUCCESS)
         }
-        Command::Close { session, user, json } => cut(&client, session, user, json).await,
+        Command::Close { session, user } => cut(&client, session, user).await,
     }
 }
 
-async fn list(client: &Client, user: Option<String>, app: Option<String>, as_json: bool) -> anyhow::Result<ExitCode> {
+async fn list(client: &Client, user: Option<String>, app: Option<String>) -> anyhow::Result<ExitCode> {
     let (mut sessions, failed) = fetch(client).await?;
     if let Some(user) = user {
         match lookup::user(client, &user).await {
@@ -82,7 +78,7 @@ async fn list(client: &Client, user: Option<String>, app: Option<String>, as_jso
         sessions
             .retain(|it| it.view.segment_name.iter().chain([&it.view.session.host]).any(|name| is_same(name, &app)));
     }
-    show(&sessions, as_json)?;
+    show(&sessions)?;
     complete(&failed)
 }
 
@@ -95,12 +91,7 @@ async fn fetch(client: &Client) -> anyhow::Result<(Vec<Listed>, Vec<String>)> {
     Ok((sessions, failed))
 }
 
-async fn cut(
-    client: &Client,
-    session: Option<String>,
-    user: Option<String>,
-    as_json: bool,
-) -> anyhow::Result<ExitCode> {
+async fn cut(client: &Client, session: Option<String>, user: Option<String>) -> anyhow::Result<ExitCode> {
     let body = Cut { session: session.clone(), user };
     let (mut sessions, mut failed) = (Vec::new(), Vec::new());
     for one in client.brokers().await? {
@@ -118,8 +109,8 @@ async fn cut(
     if let (Some(session), true, true) = (&session, sessions.is_empty(), failed.is_empty()) {
         anyhow::bail!("session `{}` not found: it may have ended", output::clean(session));
     }
-    if as_json {
-        show(&sessions, true)?;
+    if output::is_json() {
+        show(&sessions)?;
     } else {
         for Listed { view, .. } in &sessions {
             let session = &view.session;
@@ -155,8 +146,8 @@ fn take(
     }
 }
 
-fn show(sessions: &[Listed], as_json: bool) -> anyhow::Result<()> {
-    if as_json {
+fn show(sessions: &[Listed]) -> anyhow::Result<()> {
+    if output::is_json() {
         let sessions: Vec<_> = sessions.iter().map(|it| it.view.with("endpoint", &it.endpoint)).collect();
         return output::json(&json!({ "sessions": sessions }));
     }

@@ -16,11 +16,8 @@ use crate::output;
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// List workloads
-    List {
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
+    #[command(arg = output::json_flag())]
+    List,
     /// Show a workload
     Show(Show),
     /// Add a workload: prints a join token and the command to run on its machine
@@ -45,13 +42,13 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
         Command::Create(args) => machine::create(Kind::Workload, args, global).await,
         Command::Revoke(which) => revoke::run(Kind::Workload, which, global).await,
         Command::Delete(args) => machine::delete::<WorkloadView>(Kind::Workload, args, global).await,
-        Command::List { json } => {
+        Command::List => {
             let answer: Verbatim<WorkloadList> = crate::command::client(global)?.read("/api/v1/workloads", &[]).await?;
             let headers = ["id", "name", "site", "addresses", "instances", "revoked", "quarantined", "joined"];
             let row = |it: &WorkloadView| {
                 output::cells![it.id, it.name, it.site, it.addresses, it.instances, it.revoked, it.held, it.joined]
             };
-            output::list(&answer, &headers, row, json)?;
+            output::list(&answer, &headers, row)?;
             Ok(ExitCode::SUCCESS)
         }
     }

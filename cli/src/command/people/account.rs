@@ -80,6 +80,7 @@ pub enum Command {
 }
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct Invitation {
     /// Give the account the role `owner`
     #[arg(long)]
@@ -90,16 +91,13 @@ pub struct Invitation {
     /// Send no mail, even if a mail server is configured
     #[arg(long)]
     no_mail: bool,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
         Command::Create { name, members_of, group, display_name, expires, invitation } => {
-            let Invitation { owner, life, no_mail, json } = invitation;
-            let delivery = Delivery { dry_run: false, links: None, no_mail, life, json };
+            let Invitation { owner, life, no_mail } = invitation;
+            let delivery = Delivery { dry_run: false, links: None, no_mail, life };
             if members_of.is_some() {
                 let members = UserResend { group: members_of, ..UserResend::default() };
                 return invitations::resend(members, delivery, global).await;
@@ -138,7 +136,7 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
             let answer: Verbatim<Regrouped> =
                 crate::command::client(global)?.change(Method::POST, "/api/v1/users/groups", &body, which.wait).await?;
             say_notes(&answer.notes);
-            crate::command::changed(&answer.map(|answer| answer.changed), "groups changed", which.json)
+            crate::command::changed(&answer.map(|answer| answer.changed), "groups changed")
         }
         Command::Rename { which, new_name, display_name } => {
             let body = UserRename { user: which.name.clone(), user_name: new_name, display_name };
@@ -191,7 +189,7 @@ async fn invite(
     let answer: Verbatim<Invited> =
         crate::command::client(global)?.change(Method::POST, &path, &body, Wait::Committed).await?;
     say_notes(&answer.notes);
-    if invitation.json {
+    if output::is_json() {
         output::json(&answer)?;
     } else {
         let until = output::moment(answer.expires_ms);
@@ -213,11 +211,7 @@ async fn change(
     global: &Global,
 ) -> anyhow::Result<ExitCode> {
     let path = format!("/api/v1/users/{action}");
-    super::made::changed(
-        crate::command::client(global)?.change(Method::POST, &path, &body, which.wait).await?,
-        done,
-        which.json,
-    )
+    super::made::changed(crate::command::client(global)?.change(Method::POST, &path, &body, which.wait).await?, done)
 }
 
 fn say_notes(notes: &[String]) {

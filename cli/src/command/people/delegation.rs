@@ -20,11 +20,8 @@ use crate::output;
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// List delegations and their team leads
-    List {
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
+    #[command(arg = output::json_flag())]
+    List,
     /// Show a delegation
     Show(Show),
     /// Let team leads manage the applications of one application group
@@ -66,7 +63,7 @@ pub struct Settings {
 
 pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
-        Command::List { json } => list(&crate::command::client(global)?, json).await.map(|()| ExitCode::SUCCESS),
+        Command::List => list(&crate::command::client(global)?).await.map(|()| ExitCode::SUCCESS),
         Command::Show(args) => object::show(Kind::Delegation, args, global).await,
         Command::Create(settings) => put(settings, true, global).await,
         Command::Set(settings) => put(settings, false, global).await,
@@ -97,9 +94,9 @@ pub async fn led_groups(client: &Client) -> anyhow::Result<Vec<String>> {
     }
 }
 
-async fn list(client: &Client, as_json: bool) -> anyhow::Result<()> {
+async fn list(client: &Client) -> anyhow::Result<()> {
     let objects = object::list(client, Kind::Delegation).await?.objects;
-    if as_json {
+    if output::is_json() {
         return output::json(&json!({ "delegations": Vec::from_iter(delegations(&objects)) }));
     }
     let row = |it: &Delegation| output::cells![it.name, it.segment_group, it.users, it.groups, it.hosts, it.networks];

@@ -23,19 +23,14 @@ use crate::{NO, output};
 )]
 pub enum Command {
     /// Create a directory, or replace the token of an existing one; its SCIM token is shown only once
+    #[command(arg = output::json_flag())]
     Create {
         /// Unique name for the directory
         name: String,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
     /// List directories
-    List {
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
+    #[command(arg = output::json_flag())]
+    List,
     /// Show a directory, with the last run of its sync
     Show(Show),
     /// Copy users and groups from Active Directory, LDAP or Google Workspace
@@ -50,23 +45,21 @@ pub enum Command {
     /// Remove a directory's SSO settings, which signs its users out; its users, groups and SCIM token remain
     Delete(object::Delete),
     /// Test a directory's SSO settings against its identity provider; exits with 1 if they fail
+    #[command(arg = output::json_flag())]
     Test {
         /// Name of the directory
         name: String,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
 }
 
 /// Asks every broker to try out a directory's identity provider.
-async fn test(client: &Client, name: &str, as_json: bool) -> anyhow::Result<ExitCode> {
+async fn test(client: &Client, name: &str) -> anyhow::Result<ExitCode> {
     let body = TestDirectory { name: name.to_owned() };
     let mut results: Vec<Verbatim<TestedDirectory>> = Vec::new();
     for one in client.brokers().await? {
         results.push(one.change(Method::POST, "/api/v1/directories/test", &body, Wait::Committed).await?);
     }
-    if as_json {
+    if output::is_json() {
         output::json(&json!({ "results": results }))?;
     } else {
         for result in &results {
@@ -89,11 +82,11 @@ async fn test(client: &Client, name: &str, as_json: bool) -> anyhow::Result<Exit
 async fn show(client: &Client, args: Show) -> anyhow::Result<ExitCode> {
     let directory = lookup::find::<DirectoryView>(client, &args.name).await?;
     match &directory.sync {
-        Some(status) if !args.json => {
-            output::details(&DirectoryView { sync: None, ..DirectoryView::clone(&directory) }, false)?;
+        Some(status) if !output::is_json() => {
+            output::details(&DirectoryView { sync: None, ..DirectoryView::clone(&directory) })?;
             directory_sync::print_status(&directory.id, status)?;
         }
-        _ => output::details(&directory, args.json)?,
+        _ => output::details(&directory)?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -115,25 +108,25 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
             );
             args.run(Kind::Directory, global).await
         }
-        Command::Test { name, json } => test(&client()?, &name, json).await,
-        Command::Create { name, json } => {
+        Command::Test { name } => test(&client()?, &name).await,
+        Command::Create { name } => {
             let client = client()?;
             let body = NewDirectory { name };
             let answer: Verbatim<DirectoryMade> =
                 client.change(Method::POST, "/api/v1/directories", &body, Wait::Committed).await?;
-            if !json {
+            if !output::is_json() {
                 output::line(format_args!("SCIM endpoint: {}{}", client.name(), output::cell(&answer.scim_path)))?;
             }
-            secret(&answer, &answer.id, "token", &answer.token, json)
+            secret(&answer, &answer.id, "token", &answer.token)
         }
-        Command::List { json } => {
+        Command::List => {
             let answer: Verbatim<DirectoryList> = client()?.read("/api/v1/directories", &[]).await?;
             let row = |it: &DirectoryView| {
                 let sync = it.sync.as_ref().map(directory_sync::summary);
                 output::cells![it.id, it.name, it.users, it.groups, it.generation, it.issuer, sync]
             };
             let headers = ["id", "name", "users", "groups", "generation", "identity provider", "sync"];
-            output::list(&answer, &headers, row, json)?;
+            output::list(&answer, &headers, row)?;
             Ok(ExitCode::SUCCESS)
         }
     }

@@ -17,6 +17,7 @@ use crate::lookup::{self, Show};
 use crate::{NO, output, shutdown};
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct Run {
     /// Configuration file
     #[arg(long, value_name = "FILE")]
@@ -27,9 +28,6 @@ pub struct Run {
     /// Change nothing, and show who would gain or lose access
     #[arg(long)]
     dry_run: bool,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 impl Run {
@@ -42,10 +40,10 @@ impl Run {
         crate::allocator::avoid_huge_pages();
         let config = Config::load(&self.config)?;
         if self.dry_run {
-            print_dry_run(&selvedge_sync::dry_run(&config).await?, self.json)?;
+            print_dry_run(&selvedge_sync::dry_run(&config).await?)?;
         } else if self.once {
-            return print_run(&selvedge_sync::run_once(&config).await?, self.json);
-        } else if self.json {
+            return print_run(&selvedge_sync::run_once(&config).await?);
+        } else if output::is_json() {
             bail!("`--json` needs `--once` or `--dry-run`; for a service's log, use `--log-format json`");
         } else {
             selvedge_sync::serve(&config, shutdown::on_signal()?.cancelled_owned()).await?;
@@ -65,7 +63,7 @@ pub struct Confirm {
 
 impl Confirm {
     pub async fn run(self, client: &Client) -> anyhow::Result<ExitCode> {
-        let Show { name, json } = self.directory;
+        let Show { name } = self.directory;
         let path = route(client, &name).await?;
         let status: SyncStatus = client.read(&path, &[]).await?;
         let held = status.last_run.filter(|run| run.outcome == SyncOutcome::Held);
@@ -74,17 +72,17 @@ impl Confirm {
         })?;
         let body = ConfirmSync { plan: self.plan.unwrap_or_else(|| held.plan.clone()) };
         let answer = client.change(Method::POST, &format!("{path}/confirm"), &body, Wait::Committed).await?;
-        if !json {
+        if !output::is_json() {
             print_lines(&pending(&held))?;
         }
-        changed(&answer, "confirmed for the next run", json)
+        changed(&answer, "confirmed for the next run")
     }
 }
 
 pub async fn forget(client: &Client, directory: Show) -> anyhow::Result<ExitCode> {
     let path = route(client, &directory.name).await?;
     let answer = client.change(Method::DELETE, &path, &(), Wait::Committed).await?;
-    changed(&answer, "stopped expecting a sync", directory.json)
+    changed(&answer, "stopped expecting a sync")
 }
 
 /// The state of a sync, for a table.
@@ -124,9 +122,9 @@ async fn route(client: &Client, name: &str) -> anyhow::Result<String> {
     Ok(format!("/api/v1/directories/{}/sync", lookup::id::<DirectoryView>(client, name, &[]).await?))
 }
 
-fn print_dry_run(plan: &DryRun, as_json: bool) -> anyhow::Result<()> {
+fn print_dry_run(plan: &DryRun) -> anyhow::Result<()> {
     print_warnings(&plan.warnings);
-    if as_json {
+    if output::is_json() {
         return output::json(plan);
     }
     print_lines(&plan.changes)?;
@@ -143,9 +141,9 @@ fn print_dry_run(plan: &DryRun, as_json: bool) -> anyhow::Result<()> {
     output::line(output::clean(&format!("dry run of `{directory}`, nothing changed; users: {users}, groups: {groups}")))
 }
 
-fn print_run(run: &SyncRun, as_json: bool) -> anyhow::Result<ExitCode> {
+fn print_run(run: &SyncRun) -> anyhow::Result<ExitCode> {
     print_warnings(&run.warnings);
-    if as_json {
+    if output::is_json() {
         output::json(run)?;
     } else {
         output::line(totals(run))?;

@@ -31,13 +31,11 @@ pub enum Command {
         which: Which,
     },
     /// List the users, memberships and policies that expire soon
+    #[command(arg = output::json_flag())]
     Expiring {
         /// How far to look ahead
         #[arg(long, value_parser = duration::parse, default_value = "30d")]
         within: Duration,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
 }
 
@@ -52,20 +50,20 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
             let date = answer.expires_ms.map_or_else(|| "none".to_owned(), output::moment);
             match answer.changed() {
                 Some(changed) => {
-                    return crate::command::changed(&answer.map(|_| changed), &format!("end date: {date}"), which.json);
+                    return crate::command::changed(&answer.map(|_| changed), &format!("end date: {date}"));
                 }
-                None if which.json => output::json(&answer)?,
+                None if output::is_json() => output::json(&answer)?,
                 None => output::line(format!("the end date would be: {date}"))?,
             }
         }
-        Command::Expiring { within, json } => {
+        Command::Expiring { within } => {
             let answer: Verbatim<EndDateList> =
                 client.read("/api/v1/end-dates", &[("within_s", within.as_secs().to_string())]).await?;
             let row = |it: &EndDateView| {
                 output::cells![output::moment(it.expires_ms), it.kind, it.name, it.group, it.lifts_deny]
             };
-            output::list(&answer, &["expires", "kind", "name", "group", "lifts a deny"], row, json)?;
-            if answer.more > 0 && !json {
+            output::list(&answer, &["expires", "kind", "name", "group", "lifts a deny"], row)?;
+            if answer.more > 0 && !output::is_json() {
                 output::line(format!("... and {} more", answer.more))?;
             }
         }

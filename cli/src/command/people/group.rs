@@ -49,6 +49,7 @@ pub enum Command {
     #[command(alias = "remove-user")]
     RemoveMember(Member),
     /// Give the members of a group an administrator role
+    #[command(arg = output::json_flag())]
     Role {
         /// Name or ID of the group
         group: String,
@@ -56,9 +57,6 @@ pub enum Command {
         /// `enroller` (creates codes and join tokens), `admin` (changes policies, identities and join tokens) or `none`
         #[arg(value_enum, hide_possible_values = true)]
         role: GroupRole,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
 }
 
@@ -85,16 +83,16 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
     let client = crate::command::client(global)?;
     match command {
         Command::List(filter) => list(&client, filter).await,
-        Command::Show(Show { name, json }) => {
+        Command::Show(Show { name }) => {
             let group = lookup::group(&client, &name).await?;
             let query = [("group", group.id.clone())];
             let members =
                 crate::command::pages(&client, "/api/v1/users", &query, |page: &UserList| page.next.clone()).await?;
             let names = members.users.iter().map(|it| match it.membership_ends.get(&group.unique_name) {
-                Some(at_ms) if !json => format!("{} (until {})", it.user_name, output::moment(*at_ms)),
+                Some(at_ms) if !output::is_json() => format!("{} (until {})", it.user_name, output::moment(*at_ms)),
                 _ => it.user_name.clone(),
             });
-            output::details(&group.with("users", Vec::from_iter(names)), json)?;
+            output::details(&group.with("users", Vec::from_iter(names)))?;
             Ok(ExitCode::SUCCESS)
         }
         Command::Create { name, user, change } => {
@@ -118,7 +116,7 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
             let remove = vec![local_name(&client, &group).await?];
             account::run(account::Command::Groups { add: Vec::new(), like: None, remove, which: user }, global).await
         }
-        Command::Role { group, role, json } => {
+        Command::Role { group, role } => {
             let role = match role {
                 GroupRole::None => None,
                 GroupRole::Auditor => Some(Role::Auditor),
@@ -128,12 +126,12 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
             };
             let body = people::GroupRole { group: lookup::group(&client, &group).await?.id.clone(), role };
             let answer = client.change(Method::POST, "/api/v1/groups/role", &body, Wait::Committed).await?;
-            crate::command::changed(&answer, "role changed", json)
+            crate::command::changed(&answer, "role changed")
         }
     }
 }
 
-async fn list(client: &Client, Filter { name, json }: Filter) -> anyhow::Result<ExitCode> {
+async fn list(client: &Client, Filter { name }: Filter) -> anyhow::Result<ExitCode> {
     let answer =
         crate::command::pages(client, "/api/v1/groups", &[("name", name)], |page: &GroupList| page.next.clone())
             .await?;
@@ -144,8 +142,8 @@ async fn list(client: &Client, Filter { name, json }: Filter) -> anyhow::Result<
         let status = if it.disabled { "disabled" } else { "enabled" }.to_owned();
         output::cells![it.id, *name, directory, it.members, it.role, status]
     };
-    output::list(&answer, &["id", "name", "directory", "members", "role", "status"], row, json)?;
-    say_if_more(answer.more && !json)
+    output::list(&answer, &["id", "name", "directory", "members", "role", "status"], row)?;
+    say_if_more(answer.more && !output::is_json())
 }
 
 /// The name under which a group can be changed here.

@@ -53,6 +53,7 @@ pub enum Command {
 }
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct Delivery {
     /// Only show who would be invited
     #[arg(long)]
@@ -66,9 +67,6 @@ pub struct Delivery {
     /// How long the invitations are valid; at most 30 days
     #[arg(long, value_parser = duration::parse, default_value = "3d")]
     pub life: Duration,
-    /// Print JSON
-    #[arg(long)]
-    pub json: bool,
 }
 
 pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
@@ -130,10 +128,10 @@ async fn invite<T: Serialize>(
     let client = crate::command::client(global)?.for_bulk_changes();
     let preview: Verbatim<Invitations> = with_progress(&client, "checking users", client.ask(route, &dry_run)).await?;
     if delivery.dry_run || !preview.problems.is_empty() || preview.users.is_empty() {
-        return print_preview(&preview, delivery.json);
+        return print_preview(&preview);
     }
     let default = || PathBuf::from(format!("invitations-{}.csv", jiff::Timestamp::now().strftime("%Y%m%d-%H%M%S%3f")));
-    let path = delivery.links.or_else(|| (preview.links() > 1 && !delivery.json).then(default));
+    let path = delivery.links.or_else(|| (preview.links() > 1 && !output::is_json()).then(default));
     if let Some(path) = &path {
         // Tried first, because the links are shown only once.
         let tried = os::create_private_file(path).map(drop).and_then(|()| std::fs::remove_file(path));
@@ -149,7 +147,7 @@ async fn invite<T: Serialize>(
     }
     say_notes(&done);
     let saved = path.filter(|path| done.links() > 0 && save(&done, path));
-    if delivery.json {
+    if output::is_json() {
         output::json(&done)?;
     } else {
         print_result(&done, saved.as_deref())?;
@@ -182,9 +180,9 @@ async fn next_progress(client: &Client) -> String {
     }
 }
 
-fn print_preview(preview: &Verbatim<Invitations>, as_json: bool) -> anyhow::Result<ExitCode> {
+fn print_preview(preview: &Verbatim<Invitations>) -> anyhow::Result<ExitCode> {
     say_notes(preview);
-    if as_json {
+    if output::is_json() {
         output::json(preview)?;
     } else if !preview.problems.is_empty() {
         warn("Nobody was invited. Correct these rows and try again.");

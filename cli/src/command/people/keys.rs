@@ -48,6 +48,7 @@ impl From<Role> for access::Role {
 #[derive(Debug, clap::Subcommand)]
 pub enum Token {
     /// Create an API token; shown only once
+    #[command(arg = output::json_flag())]
     Create {
         /// Unique name for the token
         name: String,
@@ -62,42 +63,34 @@ pub enum Token {
         /// For a reporter: a source that it may report for; may be repeated (default: any that no other reporter has used)
         #[arg(long, value_name = "NAME")]
         source: Vec<String>,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
     /// List tokens, without their secrets
-    List {
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
+    #[command(arg = output::json_flag())]
+    List,
     /// Show a token, without its secret
     Show(Show),
     /// Revoke a token
     #[command(aliases = ["delete", "rm"])]
+    #[command(arg = output::json_flag())]
     Revoke {
         /// Name or ID of the token
         #[arg(value_name = "TOKEN")]
         id: String,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
 }
 
 pub async fn token(command: Token, global: &Global) -> anyhow::Result<ExitCode> {
     let client = crate::command::client(global)?;
     match command {
-        Token::Create { name, role, life, source, json } => {
+        Token::Create { name, role, life, source } => {
             let body = NewToken { name, role: role.into(), life_s: life.as_secs(), sources: source };
             let answer: Verbatim<TokenMade> =
                 client.change(Method::POST, "/api/v1/tokens", &body, Wait::Committed).await?;
-            secret(&answer, &answer.id, "token", &answer.token, json)
+            secret(&answer, &answer.id, "token", &answer.token)
         }
-        Token::List { json } => {
+        Token::List => {
             let answer: Verbatim<TokenList> = client.read("/api/v1/tokens", &[]).await?;
-            if json {
+            if output::is_json() {
                 output::json(&answer)?;
                 return Ok(ExitCode::SUCCESS);
             }
@@ -110,10 +103,10 @@ pub async fn token(command: Token, global: &Global) -> anyhow::Result<ExitCode> 
             Ok(ExitCode::SUCCESS)
         }
         Token::Show(show) => show.run::<TokenView>(global).await,
-        Token::Revoke { id, json } => {
+        Token::Revoke { id } => {
             let path = format!("/api/v1/tokens/{}", lookup::id::<TokenView>(&client, &id, &[]).await?);
             let answer = client.change(Method::DELETE, &path, &(), Wait::Committed).await?;
-            made::changed(answer, "revoked", json)
+            made::changed(answer, "revoked")
         }
     }
 }
@@ -173,6 +166,7 @@ Examples:
 pub enum Key {
     /// Create a join token; shown only once
     #[command(after_help = KEY_EXAMPLES)]
+    #[command(arg = output::json_flag())]
     Create {
         /// What the token enrols: `connector`, `gateway`, `agent`, `portal`, `workload`, `device` or `broker`
         #[arg(long, value_enum, hide_possible_values = true)]
@@ -192,23 +186,19 @@ pub enum Key {
         /// For connectors that scale automatically: remove each one from the cluster once it has been offline for an hour
         #[arg(long)]
         ephemeral: bool,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
     /// List join tokens, without their secrets
+    #[command(arg = output::json_flag())]
     List {
         /// List the valid credentials created by `user/NAME` or `token/NAME`, including API and SCIM tokens
         #[arg(long, value_name = "WHO")]
         made_by: Option<String>,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
     /// Show a join token, without its secret
     Show(Show),
     /// Revoke a join token; machines that have used it stay enrolled
     #[command(aliases = ["delete", "rm"])]
+    #[command(arg = output::json_flag())]
     Revoke {
         /// Name or ID of the join token
         #[arg(value_name = "TOKEN", required_unless_present = "made_by")]
@@ -216,39 +206,34 @@ pub enum Key {
         /// Revoke all credentials created by `user/NAME` or `token/NAME`, including API and SCIM tokens
         #[arg(long, value_name = "WHO", conflicts_with = "id")]
         made_by: Option<String>,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
     /// Take over the API tokens, join tokens and join rules of an offboarded administrator
     ///
     /// Until then they keep working, but cannot give anybody an administrator's role. Their secrets stay the same, so
     /// replace any that the former administrator may still know. Their open invitations and one-time codes are revoked.
+    #[command(arg = output::json_flag())]
     Adopt {
         /// `user/NAME`, `token/NAME`, or the ID of either
         #[arg(long, value_name = "WHO")]
         made_by: String,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
 }
 
 pub async fn key(command: Key, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
-        Key::Create { kind, mut target, name, uses, life, ephemeral, json } => {
+        Key::Create { kind, mut target, name, uses, life, ephemeral } => {
             if target.is_empty() && kind != Kind::Broker {
                 target = crate::command::machines::machine::default_target(kind, "--target", global).await?;
             }
-            create(NewKey { kind, target, name, uses, life, ephemeral }, None, json, global).await
+            create(NewKey { kind, target, name, uses, life, ephemeral }, None, global).await
         }
         Key::Show(show) => show.run::<KeyView>(global).await,
-        Key::Adopt { made_by, json } => made::adopt(made_by, json, global).await,
-        Key::List { made_by: Some(maker), json } => made::list(&maker, json, global).await,
-        Key::Revoke { made_by: Some(maker), json, .. } => made::revoke(&maker, json, global).await,
-        Key::List { json, .. } => {
+        Key::Adopt { made_by } => made::adopt(made_by, global).await,
+        Key::List { made_by: Some(maker) } => made::list(&maker, global).await,
+        Key::Revoke { made_by: Some(maker), .. } => made::revoke(&maker, global).await,
+        Key::List { .. } => {
             let answer: Verbatim<KeyList> = crate::command::client(global)?.read("/api/v1/keys", &[]).await?;
-            if json {
+            if output::is_json() {
                 output::json(&answer)?;
                 return Ok(ExitCode::SUCCESS);
             }
@@ -261,11 +246,11 @@ pub async fn key(command: Key, global: &Global) -> anyhow::Result<ExitCode> {
             output::table(&headers, answer.keys.iter().map(row))?;
             Ok(ExitCode::SUCCESS)
         }
-        Key::Revoke { id, json, .. } => {
+        Key::Revoke { id, .. } => {
             let client = crate::command::client(global)?;
             let path = format!("/api/v1/keys/{}", lookup::id::<KeyView>(&client, &id.unwrap_or_default(), &[]).await?);
             let answer = client.change(Method::DELETE, &path, &(), Wait::Committed).await?;
-            crate::command::changed(&answer, "revoked", json)
+            crate::command::changed(&answer, "revoked")
         }
     }
 }
@@ -273,6 +258,7 @@ pub async fn key(command: Key, global: &Global) -> anyhow::Result<ExitCode> {
 #[derive(Debug, clap::Subcommand)]
 pub enum Code {
     /// Create a one-time code that lets a user enrol a device; shown only once
+    #[command(arg = output::json_flag())]
     Create {
         /// User, as NAME or DIRECTORY/NAME
         #[arg(long)]
@@ -280,16 +266,12 @@ pub enum Code {
         /// How long the code is valid
         #[arg(long, value_parser = duration::parse, default_value = "1h")]
         life: Duration,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
 }
 
 pub async fn code(command: Code, global: &Global) -> anyhow::Result<ExitCode> {
-    let Code::Create { user, life, json } = command;
-    create(NewKey { kind: Kind::Device, target: user, name: None, uses: 1, life, ephemeral: false }, None, json, global)
-        .await
+    let Code::Create { user, life } = command;
+    create(NewKey { kind: Kind::Device, target: user, name: None, uses: 1, life, ephemeral: false }, None, global).await
 }
 
 /// Creates and prints a join token.
@@ -297,13 +279,11 @@ pub(crate) async fn join_token(
     name: String,
     roles: String,
     life: Duration,
-    json: bool,
     global: &Global,
 ) -> anyhow::Result<ExitCode> {
     create(
         NewKey { kind: Kind::Broker, target: roles, name: Some(name), uses: 1, life, ephemeral: false },
         None,
-        json,
         global,
     )
     .await
@@ -319,12 +299,7 @@ pub(crate) struct NewKey {
 }
 
 /// `machine` is the name for the command that joins.
-pub(crate) async fn create(
-    new: NewKey,
-    machine: Option<&str>,
-    as_json: bool,
-    global: &Global,
-) -> anyhow::Result<ExitCode> {
+pub(crate) async fn create(new: NewKey, machine: Option<&str>, global: &Global) -> anyhow::Result<ExitCode> {
     let NewKey { kind, target, name, uses, life, ephemeral } = new;
     let named = if target.is_empty() { kind.name().to_owned() } else { target.clone() };
     let name = name.unwrap_or(named);
@@ -332,14 +307,14 @@ pub(crate) async fn create(
     let answer: Verbatim<KeyMade> =
         crate::command::client(global)?.change(Method::POST, "/api/v1/keys", &body, Wait::Committed).await?;
     let token = JoinToken::of(kind, &global.context()?.endpoints, &answer)?;
-    if !as_json {
+    if !output::is_json() {
         let until = output::moment(answer.expires_ms);
         let uses = if uses == 1 { "one use".to_owned() } else { format!("{uses} uses") };
         output::line(format_args!("valid until {until}, for {uses}"))?;
         say_how_to_join(&token, &answer, machine)?;
         output::line("The `enrol` commands, which install no service, take this secret instead:")?;
     }
-    secret(&answer.with("join_token", token.reveal()), &answer.id, "secret", &answer.secret, as_json)
+    secret(&answer.with("join_token", token.reveal()), &answer.id, "secret", &answer.secret)
 }
 
 /// Prints the lines for the new machine. `made` is the API's answer.
@@ -353,14 +328,8 @@ pub(crate) fn say_how_to_join(token: &JoinToken, made: &KeyMade, machine: Option
 }
 
 /// Prints a response that contains a secret shown only once.
-pub(crate) fn secret(
-    answer: &impl Serialize,
-    id: &str,
-    label: &str,
-    secret: &str,
-    as_json: bool,
-) -> anyhow::Result<ExitCode> {
-    if as_json {
+pub(crate) fn secret(answer: &impl Serialize, id: &str, label: &str, secret: &str) -> anyhow::Result<ExitCode> {
+    if output::is_json() {
         output::json(answer)?;
     } else {
         output::line(format_args!("id     {}\n{label:<6} {}", output::clean(id), output::clean(secret)))?;

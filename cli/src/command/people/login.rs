@@ -19,6 +19,7 @@ Example:
 /// Log in as an administrator.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLE)]
+#[command(arg = output::json_flag())]
 pub struct Login {
     /// URL of the cluster or of a broker (default: the cluster of the current context)
     #[arg(value_name = "URL")]
@@ -26,9 +27,6 @@ pub struct Login {
     /// Cluster fingerprint, if its certificate is not from a public CA
     #[arg(long, value_name = "FINGERPRINT", requires = "server")]
     pin: Option<Pin>,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 pub async fn login(args: Login, global: &Global) -> anyhow::Result<ExitCode> {
@@ -57,7 +55,7 @@ pub async fn login(args: Login, global: &Global) -> anyhow::Result<ExitCode> {
     stored.contexts.insert(name.clone(), context);
     stored.current = Some(name.clone());
     stored.store()?;
-    if args.json {
+    if output::is_json() {
         output::json(&json!({
             "user": finished.user_name, "directory": finished.directory, "expires_ms": finished.expires_ms,
             "roles": admin.roles, "context": name,

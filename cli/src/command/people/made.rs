@@ -13,10 +13,10 @@ use crate::output;
 /// Invitations that are printed, so that those of an import do not hide the tokens.
 const INVITATIONS_SHOWN: usize = 50;
 
-pub(crate) async fn list(maker: &str, as_json: bool, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn list(maker: &str, global: &Global) -> anyhow::Result<ExitCode> {
     let answer: Verbatim<MadeList> =
         crate::command::client(global)?.read("/api/v1/made", &[("maker", maker.to_owned())]).await?;
-    if as_json {
+    if output::is_json() {
         output::json(&answer)?
     } else {
         show(&answer)?
@@ -24,29 +24,29 @@ pub(crate) async fn list(maker: &str, as_json: bool, global: &Global) -> anyhow:
     Ok(ExitCode::SUCCESS)
 }
 
-pub(crate) async fn revoke(maker: &str, as_json: bool, global: &Global) -> anyhow::Result<ExitCode> {
-    change("revoke", "revoked", maker.to_owned(), as_json, global).await
+pub(crate) async fn revoke(maker: &str, global: &Global) -> anyhow::Result<ExitCode> {
+    change("revoke", "revoked", maker.to_owned(), global).await
 }
 
-async fn change(action: &str, done: &str, maker: String, as_json: bool, global: &Global) -> anyhow::Result<ExitCode> {
+async fn change(action: &str, done: &str, maker: String, global: &Global) -> anyhow::Result<ExitCode> {
     let body = MadeBy { maker };
     let answer: Verbatim<ChangedMaker> = crate::command::client(global)?
         .change(Method::POST, &format!("/api/v1/made/{action}"), &body, Wait::Committed)
         .await?;
-    if !as_json {
+    if !output::is_json() {
         answer.made.iter().try_for_each(show)?;
     }
-    crate::command::changed(&answer.map(|answer| answer.changed), done, as_json)
+    crate::command::changed(&answer.map(|answer| answer.changed), done)
 }
 
-pub(crate) async fn adopt(maker: String, as_json: bool, global: &Global) -> anyhow::Result<ExitCode> {
-    change("adopt", "adopted", maker, as_json, global).await
+pub(crate) async fn adopt(maker: String, global: &Global) -> anyhow::Result<ExitCode> {
+    change("adopt", "adopted", maker, global).await
 }
 
 /// Prints the result of disabling or revoking somebody, with what they made.
-pub(crate) fn changed(answer: Verbatim<ChangedMaker>, what: &str, as_json: bool) -> anyhow::Result<ExitCode> {
-    let made = answer.made.clone().filter(|made| !as_json && !made.credentials.is_empty());
-    let exit = crate::command::changed(&answer.map(|answer| answer.changed), what, as_json)?;
+pub(crate) fn changed(answer: Verbatim<ChangedMaker>, what: &str) -> anyhow::Result<ExitCode> {
+    let made = answer.made.clone().filter(|made| !output::is_json() && !made.credentials.is_empty());
+    let exit = crate::command::changed(&answer.map(|answer| answer.changed), what)?;
     if let Some(made) = &made {
         output::line("\nThey created these credentials, which are not revoked:")?;
         show(made)?;

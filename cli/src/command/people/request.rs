@@ -20,13 +20,11 @@ const WHICH: &str = "ID of the request, or the name of a user who has only one";
 #[derive(Debug, clap::Subcommand)]
 pub enum Request {
     /// List access requests, newest first
+    #[command(arg = output::json_flag())]
     List {
         /// Only pending requests
         #[arg(long, alias = "pending")]
         open: bool,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
     /// Show an access request
     #[command(mut_arg("name", |arg| arg.help(WHICH)))]
@@ -54,6 +52,7 @@ pub enum Request {
 }
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct How {
     /// Comment for the requester
     #[arg(long, alias = "reason", value_name = "TEXT", default_value = "", hide_default_value = true)]
@@ -61,9 +60,6 @@ pub struct How {
     /// Wait until the change is `committed` by a majority or `enforced` by every broker
     #[arg(long, value_enum, default_value_t, hide_possible_values = true)]
     wait: Wait,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -82,11 +78,11 @@ pub struct Create {
 
 pub async fn run(command: Request, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
-        Request::List { open, json } => {
+        Request::List { open } => {
             let mut answer: Verbatim<RequestList> =
                 crate::command::client(global)?.read("/api/v1/requests", &[]).await?;
             answer.retain(|request| !open || request.answer == "open");
-            if json {
+            if output::is_json() {
                 output::json(&answer)?;
                 return Ok(ExitCode::SUCCESS);
             }
@@ -146,5 +142,5 @@ async fn answer(id: &str, approved: bool, life: Duration, how: How, global: &Glo
     let request = lookup::id::<RequestView>(&client, id, &[]).await?;
     let body = AnswerRequest { request, approved, life_ms, comment: how.comment };
     let answer = client.change(Method::POST, "/api/v1/requests/answer", &body, how.wait).await?;
-    crate::command::changed(&answer, if approved { "approved" } else { "denied" }, how.json)
+    crate::command::changed(&answer, if approved { "approved" } else { "denied" })
 }

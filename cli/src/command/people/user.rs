@@ -56,13 +56,13 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
         Command::List(selection) => list(selection, global).await,
         Command::Export(selection) => export(selection, global).await,
         Command::Invitations(command) => super::invitations::run(command, global).await,
-        Command::Show(Show { name, json }) => {
+        Command::Show(Show { name }) => {
             let user = lookup::user(&crate::command::client(global)?, &name).await?;
-            if json || user.membership_ends.is_empty() {
-                output::details(&user, json)?;
+            if output::is_json() || user.membership_ends.is_empty() {
+                output::details(&user)?;
             } else {
                 let ends = user.membership_ends.iter().map(|(group, ms)| format!("{group} at {}", output::moment(*ms)));
-                output::details(&user.with("membership_ends", Vec::from_iter(ends)), false)?;
+                output::details(&user.with("membership_ends", Vec::from_iter(ends)))?;
             }
             Ok(ExitCode::SUCCESS)
         }
@@ -70,18 +70,18 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
         Command::Local(command) => super::account::run(command, global).await,
         Command::Disable(which) => set("user", "disable", which, global).await,
         Command::Enable(which) => set("user", "enable", which, global).await,
-        Command::Logins(Show { name, json }) => logins(name, json, global).await,
-        Command::SignOut(Which { name, wait, json }) => {
+        Command::Logins(Show { name }) => logins(name, global).await,
+        Command::SignOut(Which { name, wait }) => {
             let body = LoginsOf { user: name };
             let answer =
                 crate::command::client(global)?.change(Method::POST, "/api/v1/users/sign-out", &body, wait).await?;
-            crate::command::changed(&answer, "signed out", json)
+            crate::command::changed(&answer, "signed out")
         }
     }
 }
 
 async fn list(selection: Selection, global: &Global) -> anyhow::Result<ExitCode> {
-    let Selection { filter: Filter { name, json }, group, pending } = selection;
+    let Selection { filter: Filter { name }, group, pending } = selection;
     let client = crate::command::client(global)?;
     let mut query = vec![("name", name)];
     query.extend(pending.then(|| ("pending", "true".to_owned())));
@@ -119,8 +119,8 @@ async fn list(selection: Selection, global: &Global) -> anyhow::Result<ExitCode>
             it.expires_ms.map(output::moment)
         ]
     };
-    output::list(&answer, &headers, row, json)?;
-    say_if_more(answer.more && !json)
+    output::list(&answer, &headers, row)?;
+    say_if_more(answer.more && !output::is_json())
 }
 
 async fn export(Selection { filter, group, pending }: Selection, global: &Global) -> anyhow::Result<ExitCode> {
@@ -130,7 +130,7 @@ async fn export(Selection { filter, group, pending }: Selection, global: &Global
         body.group = Some(lookup::group(&client, &group).await?.id.clone());
     }
     let answer: Verbatim<UserExport> = client.ask("/api/v1/users/export", &body).await?;
-    if filter.json {
+    if output::is_json() {
         output::json(&answer)?;
     } else {
         output::print(&answer.csv())?;
@@ -140,10 +140,10 @@ async fn export(Selection { filter, group, pending }: Selection, global: &Global
     Ok(ExitCode::from(NO))
 }
 
-async fn logins(name: String, as_json: bool, global: &Global) -> anyhow::Result<ExitCode> {
+async fn logins(name: String, global: &Global) -> anyhow::Result<ExitCode> {
     let answer: Verbatim<LoginList> =
         crate::command::client(global)?.read("/api/v1/users/logins", &[("user", name)]).await?;
     let row = |it: &MadeView| output::cells![it.id, it.kind, it.name, it.expires_ms.map(output::moment)];
-    output::list(&answer, &["id", "kind", "name", "valid until"], row, as_json)?;
+    output::list(&answer, &["id", "kind", "name", "valid until"], row)?;
     Ok(ExitCode::SUCCESS)
 }

@@ -27,6 +27,7 @@ Examples:
 /// Apply configuration files in one transaction.
 #[derive(Debug, clap::Args)]
 #[command(after_help = APPLY_EXAMPLES)]
+#[command(arg = output::json_flag())]
 pub struct Apply {
     #[command(flatten)]
     files: Files,
@@ -51,9 +52,6 @@ pub struct Apply {
     /// Wait until the change is `committed` by a majority or `enforced` by every broker (exits with 1 on timeout)
     #[arg(long, value_enum, default_value_t, hide_possible_values = true)]
     wait: Wait,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 /// Output format of objects.
@@ -70,6 +68,7 @@ enum Form {
 
 /// Show configuration objects.
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct Get {
     /// App (or Segment), Policy, Group, Region, Zone, ConnectorGroup, SegmentGroup, Receiver, Directory, Posture, Site,
     /// Workload, Channel, JoinRule, Software, Organisation, Delegation, PortalGroup or WebApplication (default: all)
@@ -84,22 +83,17 @@ pub struct Get {
     /// `table`, `yaml` (input for `apply -f`) or `json` (with the policy revision)
     #[arg(short, long, value_enum, value_name = "FORMAT", default_value = "table", hide_possible_values = true)]
     output: Form,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 /// Show what `apply` would change.
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct Diff {
     #[command(flatten)]
     files: Files,
     /// Include what `apply --prune` would delete
     #[arg(long)]
     prune: bool,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 /// Delete a configuration object.
@@ -202,8 +196,8 @@ pub async fn apply(args: Apply, global: &Global) -> anyhow::Result<ExitCode> {
     };
     let answer = client.change(Method::POST, "/api/v1/apply", &body, args.wait).await;
     let answer = answer.map_err(|error| explained(error, &contents))?;
-    let exit = tell(answer, args.dry_run, args.json)?;
-    match body.managed_by.as_deref().filter(|_| !args.dry_run && !args.json) {
+    let exit = tell(answer, args.dry_run)?;
+    match body.managed_by.as_deref().filter(|_| !args.dry_run && !output::is_json()) {
         Some("") => output::line("no repository manages these objects now")?,
         Some(_) => output::line("these objects are marked as managed by the repository")?,
         None => {}
@@ -241,7 +235,7 @@ async fn apply_parts(client: &Client, contents: &Contents, args: &Apply) -> anyh
         };
         let answer = client.change(Method::POST, "/api/v1/apply", &body, args.wait).await;
         let answer = answer.map_err(|error| explained(error, contents))?;
-        exit = tell(answer, args.dry_run, args.json)?;
+        exit = tell(answer, args.dry_run)?;
     }
     Ok(exit)
 }
@@ -258,8 +252,8 @@ pub(crate) fn explained(mut error: Error, contents: &Contents) -> anyhow::Error 
 }
 
 /// Prints what a transaction changed.
-pub(crate) fn tell(answer: Verbatim<ApplyAnswer>, dry_run: bool, as_json: bool) -> anyhow::Result<ExitCode> {
-    if !as_json {
+pub(crate) fn tell(answer: Verbatim<ApplyAnswer>, dry_run: bool) -> anyhow::Result<ExitCode> {
+    if !output::is_json() {
         warn_about(&answer);
         for change in &answer.changed {
             let would = if dry_run { "would be " } else { "" };
@@ -270,14 +264,14 @@ pub(crate) fn tell(answer: Verbatim<ApplyAnswer>, dry_run: bool, as_json: bool) 
         }
     }
     if dry_run {
-        if as_json {
+        if output::is_json() {
             output::json(&answer)?;
         }
         return Ok(ExitCode::SUCCESS);
     }
     let position = answer.position.context("the response contains no position")?;
     let what = format!("revision {}", answer.revision);
-    crate::command::changed(&answer.map(|answer| ChangedInfo { position, enforced: answer.enforced }), &what, as_json)
+    crate::command::changed(&answer.map(|answer| ChangedInfo { position, enforced: answer.enforced }), &what)
 }
 
 fn changes(answer: &ApplyAnswer) -> Vec<(Key, String)> {
@@ -298,7 +292,7 @@ pub(crate) async fn all(client: &Client, query: &[(&str, String)]) -> anyhow::Re
 }
 
 pub async fn get(mut args: Get, global: &Global) -> anyhow::Result<ExitCode> {
-    if args.json {
+    if output::is_json() {
         args.output = Form::Json;
     }
     let client = crate::command::client(global)?;
@@ -427,7 +421,7 @@ pub async fn diff(args: Diff, global: &Global) -> anyhow::Result<ExitCode> {
             Ok(answer) => answer,
             Err(error) => {
                 // The differences help to find the reason.
-                if !args.json {
+                if !output::is_json() {
                     show(&before.objects, objects, &bulk::changes(&before.objects, objects, args.prune))?;
                 }
                 return Err(explained(error, &contents));
@@ -435,7 +429,7 @@ pub async fn diff(args: Diff, global: &Global) -> anyhow::Result<ExitCode> {
         };
     let changes = changes(&answer);
     let ended = if changes.is_empty() { 0 } else { ended_by(&client, &body).await? };
-    if args.json {
+    if output::is_json() {
         answer.update(|answer| answer.ends_sessions = ended);
         output::json(&answer)?;
     } else {

@@ -12,6 +12,7 @@ use crate::output;
 
 /// `selvedge discover`
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct Discover {
     /// Show who uses this application, by name, URL or host
     #[arg(value_name = "APPLICATION")]
@@ -19,15 +20,12 @@ pub struct Discover {
     /// How far to go back: `30d`, `2026-01-31` or `2026-01-31T08:00:00Z`, for example
     #[arg(long, value_name = "TIME", default_value = "30d", value_parser = crate::duration::parse_past)]
     since: u64,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 pub async fn run(args: Discover, global: &Global) -> anyhow::Result<ExitCode> {
     let answer: Verbatim<Discovered> =
         crate::command::client(global)?.ask("/api/v1/discover", &Since { since_ms: args.since }).await?;
-    if args.json {
+    if output::is_json() {
         output::json(&answer)?;
         return Ok(ExitCode::SUCCESS);
     }

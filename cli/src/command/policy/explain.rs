@@ -89,6 +89,7 @@ Exits with 0 if policy allows access, even if another step fails, and 1 if it is
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXPLAIN_EXAMPLES)]
 #[command(group = clap::ArgGroup::new("who").required(true).args(["user", "workload", "anonymous", "id", "software"]))]
+#[command(arg = output::json_flag())]
 pub struct Explain {
     #[command(flatten)]
     asked: Asked,
@@ -104,20 +105,15 @@ pub struct Explain {
     /// With `--id`: repeat the decision as it was made, with the policies and circumstances of that time
     #[arg(long, requires = "id")]
     then: bool,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 /// List the paths to an application.
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("who").required(true).args(["user", "workload", "anonymous"]))]
+#[command(arg = output::json_flag())]
 pub struct Path {
     #[command(flatten)]
     asked: Asked,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 /// Length of the ID of a denial or session.
@@ -127,13 +123,13 @@ pub async fn explain(args: Explain, global: &Global) -> anyhow::Result<ExitCode>
     let client = crate::command::client(global)?;
     if let Some((software, to)) = args.software.zip(args.to) {
         let query = [args.asked.query(&client).await?, vec![("software", software), ("to", to)]].concat();
-        return say_talk(&client.read("/api/v1/explain/talk", &query).await?, args.json);
+        return say_talk(&client.read("/api/v1/explain/talk", &query).await?);
     }
     let explained = match &args.id {
         Some(id) => recorded(&client, id, args.then).await?,
         None => connected(&client, &args.asked.query(&client).await?).await?,
     };
-    if args.json {
+    if output::is_json() {
         output::json(&explained)?;
     } else {
         if let Some(recorded) = &explained.recorded {
@@ -147,10 +143,10 @@ pub async fn explain(args: Explain, global: &Global) -> anyhow::Result<ExitCode>
     Ok(if explained.explanation.allowed { ExitCode::SUCCESS } else { ExitCode::from(NO) })
 }
 
-fn say_talk(answer: &Verbatim<TalkExplained>, as_json: bool) -> anyhow::Result<ExitCode> {
+fn say_talk(answer: &Verbatim<TalkExplained>) -> anyhow::Result<ExitCode> {
     let is_allowed = answer.allowed;
     let verdict = |is_allowed| if is_allowed { "allowed" } else { "denied" };
-    if as_json {
+    if output::is_json() {
         output::json(answer)?;
     } else {
         let mut lines = vec![format!("{}: {}", verdict(is_allowed), answer.why)];
@@ -348,7 +344,7 @@ pub async fn path(args: Path, global: &Global) -> anyhow::Result<ExitCode> {
     // The client moves to a better broker, which may be the only one with a path.
     let has_path = answer.chosen.is_some() || answer.better_broker.is_some() || answer.direct;
     let exit = if allowed && has_path { ExitCode::SUCCESS } else { ExitCode::from(NO) };
-    if args.json {
+    if output::is_json() {
         output::json(&answer)?;
         return Ok(exit);
     }

@@ -30,11 +30,8 @@ use crate::{objects, output};
 #[derive(Debug, clap::Subcommand)]
 pub enum Policy {
     /// List policies
-    List {
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
+    #[command(arg = output::json_flag())]
+    List,
     /// Show a policy, as input for `selvedge apply`
     Show(Show),
     /// Allow or deny access to applications; for conditions such as MFA or posture, use `selvedge apply`
@@ -52,6 +49,7 @@ pub enum Policy {
     },
     /// Replay recorded sessions and denials against a change; exits with 1 if a decision differs or a sign-in would end
     #[command(mut_arg("files", |files| files.required(false).required_unless_present("raise_version")))]
+    #[command(arg = output::json_flag())]
     Simulate {
         #[command(flatten)]
         files: Files,
@@ -64,40 +62,32 @@ pub enum Policy {
         /// How far to go back: `7d`, `2026-01-31` or `2026-01-31T08:00:00Z`, for example
         #[arg(long, value_name = "TIME", default_value = "7d", value_parser = crate::duration::parse_past)]
         since: u64,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
     /// Show when each policy last matched, and which allow policies are unused
+    #[command(arg = output::json_flag())]
     Usage {
         /// Allow policies without a match since this time count as unused: `90d` or `2026-01-31`, for example
         #[arg(long, value_name = "TIME", default_value = "90d", value_parser = crate::duration::parse_past)]
         since: u64,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
     /// Print the Cedar schema: every attribute that policies can use
+    #[command(arg = output::json_flag())]
     Schema {
         /// Print the JSON Schema of configuration files instead, with which editors complete and check them
         #[arg(long)]
         files: bool,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
     /// List the users and workloads that can reach an application
+    #[command(arg = output::json_flag())]
     WhoCan {
         #[arg(help = app::target::HELP)]
         target: String,
         /// Transport protocol
         #[arg(long, value_parser = ["tcp", "udp"], default_value = "tcp")]
         transport: String,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
     /// List what a user can reach
+    #[command(arg = output::json_flag())]
     WhatCan {
         /// User, as NAME or DIRECTORY/NAME; with `--workload`, the name of a workload
         name: String,
@@ -107,61 +97,50 @@ pub enum Policy {
         /// Name or ID of the user's device (default: the only one on which the user is signed in)
         #[arg(long, conflicts_with = "workload")]
         device: Option<String>,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
 }
 
 pub async fn run(command: Policy, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
-        Policy::List { json } => policy_rules::list(json, global).await?,
+        Policy::List => policy_rules::list(global).await?,
         Policy::Show(show) => return object::show(Kind::Policy, show, global).await,
         Policy::Create(args) => return policy_rules::create(args, global).await,
         Policy::Delete(args) => return args.run(Kind::Policy, global).await,
         Policy::Test { files, recursive } => return apply::test(Files { files, recursive }, global).await,
-        Policy::Simulate { files, raise_version, prune, since, json } => {
-            return simulate::run(&files, raise_version, prune, since, json, global).await;
+        Policy::Simulate { files, raise_version, prune, since } => {
+            return simulate::run(&files, raise_version, prune, since, global).await;
         }
-        Policy::Usage { since, json } => usage(since, json, global).await?,
+        Policy::Usage { since } => usage(since, global).await?,
         Policy::Schema { files: true, .. } => output::json(&objects::json_schema())?,
-        Policy::Schema { json: true, .. } => output::json(&serde_json::json!({ "schema": SCHEMA }))?,
+        Policy::Schema { .. } if output::is_json() => output::json(&serde_json::json!({ "schema": SCHEMA }))?,
         Policy::Schema { .. } => output::print(SCHEMA)?,
-        Policy::WhoCan { target, transport, json } => {
+        Policy::WhoCan { target, transport } => {
             let (host, port) = app::target::endpoint(&super::client(global)?, &target, None, &transport).await?;
             let query = [("host", host), ("port", port.to_string()), ("transport", transport)];
             let answer: Verbatim<WhoCan> = super::client(global)?.read("/api/v1/reach/who", &query).await?;
-            output::list(
-                &answer,
-                &["name", "directory", "id"],
-                |it| output::cells![it.name, it.directory, it.id],
-                json,
-            )?;
-            if !json && answer.count > answer.principals.len() {
+            output::list(&answer, &["name", "directory", "id"], |it| output::cells![it.name, it.directory, it.id])?;
+            if !output::is_json() && answer.count > answer.principals.len() {
                 output::line(format_args!("and {} more", answer.count - answer.principals.len()))?;
             }
         }
-        Policy::WhatCan { name, workload, device, json } => {
+        Policy::WhatCan { name, workload, device } => {
             let mut query = vec![(if workload { "workload" } else { "user" }, name)];
             if let Some(device) = device {
                 query.push(("device", lookup::id::<DeviceView>(&super::client(global)?, &device, &query).await?));
             }
             let answer: Verbatim<WhatCan> = super::client(global)?.read("/api/v1/reach/what", &query).await?;
-            output::list(
-                &answer,
-                &["application", "hosts", "ports"],
-                |it| output::cells![it.segment, it.hosts, it.ports],
-                json,
-            )?;
+            output::list(&answer, &["application", "hosts", "ports"], |it| {
+                output::cells![it.segment, it.hosts, it.ports]
+            })?;
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
-async fn usage(since: u64, as_json: bool, global: &Global) -> anyhow::Result<()> {
+async fn usage(since: u64, global: &Global) -> anyhow::Result<()> {
     let answer: Verbatim<PolicyUsage> =
         super::client(global)?.ask("/api/v1/policies/usage", &Since { since_ms: since }).await?;
-    if as_json {
+    if output::is_json() {
         return output::json(&answer);
     }
     suggest::warn_if_incomplete(&answer.missing, answer.since_ms, since);

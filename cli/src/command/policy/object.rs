@@ -16,6 +16,7 @@ use crate::{objects, output};
 
 /// Options of a change to the configuration.
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct Change {
     /// Reason for the change, shown by `selvedge revision list`
     #[arg(long, value_name = "TEXT", default_value_t, hide_default_value = true)]
@@ -26,15 +27,12 @@ pub struct Change {
     /// Wait until the change is `committed` by a majority or `enforced` by every broker (exits with 1 on timeout)
     #[arg(long, value_enum, default_value_t, hide_possible_values = true)]
     wait: Wait,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 impl Change {
     pub async fn apply(self, client: &Client, request: ApplyRequest) -> anyhow::Result<ExitCode> {
         let body = ApplyRequest { reason: self.reason, dry_run: self.dry_run, ..request };
-        tell(client.change(Method::POST, "/api/v1/apply", &body, self.wait).await?, self.dry_run, self.json)
+        tell(client.change(Method::POST, "/api/v1/apply", &body, self.wait).await?, self.dry_run)
     }
 }
 
@@ -59,12 +57,12 @@ pub async fn list(client: &Client, kind: Kind) -> anyhow::Result<ObjectList> {
 }
 
 /// Prints an object as input for `apply`.
-pub async fn show(kind: Kind, Show { name, json }: Show, global: &Global) -> anyhow::Result<ExitCode> {
+pub async fn show(kind: Kind, Show { name }: Show, global: &Global) -> anyhow::Result<ExitCode> {
     let noun = output::cell(&kind).to_lowercase();
     let query = [("kind", output::cell(&kind)), ("name", name.clone())];
     let found = apply::all(&crate::command::client(global)?, &query).await?.objects.pop();
     let object = found.with_context(|| format!("{noun} `{name}` not found: see `selvedge {noun} list`"))?;
-    if json {
+    if output::is_json() {
         output::json(&objects::json(&object)?)?
     } else {
         output::line(objects::yaml(&object)?.trim_end())?
@@ -84,12 +82,12 @@ pub async fn create(client: &Client, object: Object, change: Change) -> anyhow::
 }
 
 /// Prints what has changed, for somebody who has not seen `kind: Segment` in a file.
-pub fn tell(mut answer: Verbatim<ApplyAnswer>, dry_run: bool, as_json: bool) -> anyhow::Result<ExitCode> {
-    if !as_json {
+pub fn tell(mut answer: Verbatim<ApplyAnswer>, dry_run: bool) -> anyhow::Result<ExitCode> {
+    if !output::is_json() {
         answer.update(|answer| {
             let applications = answer.changed.iter_mut().filter(|it| it.kind.known() == Some(&Kind::Segment));
             applications.for_each(|it| it.kind = Open::Unknown("Application".into()));
         });
     }
-    apply::tell(answer, dry_run, as_json)
+    apply::tell(answer, dry_run)
 }

@@ -66,9 +66,9 @@ pub async fn create(args: Create, global: &Global) -> anyhow::Result<ExitCode> {
     object::create(&client, Object::Policy(policy), args.change).await
 }
 
-pub async fn list(as_json: bool, global: &Global) -> anyhow::Result<()> {
+pub async fn list(global: &Global) -> anyhow::Result<()> {
     let list = object::list(&crate::command::client(global)?, Kind::Policy).await?;
-    if as_json {
+    if output::is_json() {
         return output::json(
             &json!({ "policies": Vec::from_iter(policies(&list.objects)), "unresolved": list.unresolved }),
         );

@@ -21,13 +21,11 @@ const KEPT: [Kind; 4] = [Kind::Receiver, Kind::Channel, Kind::Directory, Kind::J
 #[derive(Debug, clap::Subcommand)]
 pub enum Revision {
     /// List configuration changes, with time, author and reason
+    #[command(arg = output::json_flag())]
     List {
         /// Number of changes
         #[arg(long, default_value_t = 20)]
         limit: usize,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
     /// Show what a revision changed
     Show {
@@ -42,6 +40,7 @@ pub enum Revision {
         to: Option<u64>,
     },
     /// Restore the configuration of an earlier revision, except receivers, channels, directories and join rules
+    #[command(arg = output::json_flag())]
     Rollback {
         /// The earlier revision
         to: u64,
@@ -57,19 +56,16 @@ pub enum Revision {
         /// Wait until the change is `committed` by a majority or `enforced` by every broker (exits with 1 on timeout)
         #[arg(long, value_enum, default_value_t, hide_possible_values = true)]
         wait: Wait,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
 }
 
 pub async fn run(command: Revision, global: &Global) -> anyhow::Result<ExitCode> {
     let client = crate::command::client(global)?;
     match command {
-        Revision::List { limit, json } => {
+        Revision::List { limit } => {
             let answer: Verbatim<RevisionList> =
                 client.read("/api/v1/revisions", &[("limit", limit.to_string())]).await?;
-            if json {
+            if output::is_json() {
                 output::json(&answer)?;
                 return Ok(ExitCode::SUCCESS);
             }
@@ -85,7 +81,7 @@ pub async fn run(command: Revision, global: &Global) -> anyhow::Result<ExitCode>
         }
         Revision::Show { revision } => _ = diff(&client, revision.saturating_sub(1), Some(revision)).await?,
         Revision::Diff { from, to } => return diff(&client, from, to).await,
-        Revision::Rollback { to, reason, dry_run, drop_tests, wait, json } => {
+        Revision::Rollback { to, reason, dry_run, drop_tests, wait } => {
             let restored = |list: ObjectList| {
                 let is_restored = |object: &Object| !KEPT.contains(&object.key().kind) && !object.is_published();
                 (list.revision, list.objects.into_iter().filter(is_restored).collect::<Vec<_>>())
@@ -111,7 +107,7 @@ pub async fn run(command: Revision, global: &Global) -> anyhow::Result<ExitCode>
                 let answer: Verbatim<ApplyAnswer> =
                     client.change_with(Method::POST, "/api/v1/apply", &query, &body, wait).await?;
                 revision = answer.revision;
-                exit = tell(answer, dry_run, json)?;
+                exit = tell(answer, dry_run)?;
             }
             return Ok(exit);
         }

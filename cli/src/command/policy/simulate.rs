@@ -21,7 +21,6 @@ pub async fn run(
     raise_version: bool,
     prune: bool,
     since_ms: u64,
-    as_json: bool,
     global: &Global,
 ) -> anyhow::Result<ExitCode> {
     let contents = if files.files.is_empty() { Default::default() } else { apply::read(files)? };
@@ -46,7 +45,7 @@ pub async fn run(
             Err(error) => return Err(apply::explained(error, &contents)),
         }
     }
-    total.show(as_json)?;
+    total.show()?;
     Ok(if total.changes.is_empty() && total.ended_credentials.is_empty() {
         ExitCode::SUCCESS
     } else {
@@ -88,10 +87,10 @@ impl Total {
         }
     }
 
-    fn show(&self, as_json: bool) -> anyhow::Result<()> {
+    fn show(&self) -> anyhow::Result<()> {
         let mut changes: Vec<_> = self.changes.values().collect();
         changes.sort_by_key(|change| std::cmp::Reverse(change.count));
-        if as_json {
+        if output::is_json() {
             return output::json(&json!({
                 "changes": changes, "more": self.more, "newly_allowed": self.newly_allowed,
                 "newly_denied": self.newly_denied, "unchanged": self.unchanged, "unknown": self.unknown,

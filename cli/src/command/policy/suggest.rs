@@ -22,6 +22,7 @@ Example:
 /// `selvedge suggest`
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLE)]
+#[command(arg = output::json_flag().help("Print JSON, with how well each policy fits"))]
 pub struct Suggest {
     /// How far to go back: `30d`, `2026-01-31` or `2026-01-31T08:00:00Z`, for example
     #[arg(long, value_name = "TIME", default_value = "30d", value_parser = crate::duration::parse_past)]
@@ -32,16 +33,13 @@ pub struct Suggest {
     /// Only policies for the `applications` of users and workloads, or only those for the `software` that agents see
     #[arg(long, value_name = "KIND", value_parser = ["applications", "software"], hide_possible_values = true)]
     only: Option<String>,
-    /// Print JSON, with how well each policy fits
-    #[arg(long)]
-    json: bool,
 }
 
 pub async fn run(args: Suggest, global: &Global) -> anyhow::Result<ExitCode> {
     let only = args.only.as_deref().map(selvedge_api::named).transpose()?;
     let request = SuggestRequest { since_ms: args.since, keep: args.keep, only };
     let answer: Verbatim<Suggested> = crate::command::client(global)?.ask("/api/v1/suggest", &request).await?;
-    if args.json {
+    if output::is_json() {
         output::json(&answer)?;
         return Ok(ExitCode::SUCCESS);
     }

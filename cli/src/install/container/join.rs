@@ -147,5 +147,5 @@ async fn ensure_enrolled(token: Option<&JoinToken>, name: Option<&str>, dir: &Pa
 async fn present(token: &JoinToken, name: Option<&str>, dir: &Path) -> anyhow::Result<()> {
     let name = name.map(str::to_owned).map_or_else(host_name, Ok)?;
     let state = retry(is_temporary, async || enrol_in(dir, token, &name).await.map_err(|it| it.error)).await?;
-    say_enrolled(&state, dir, false)
+    say_enrolled(&state, dir)
 }

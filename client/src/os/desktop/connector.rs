@@ -41,6 +41,7 @@ pub enum Command {
 }
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct Enrol {
     /// Address of a broker's web listener
     #[arg(long, value_name = "HOST:PORT")]
@@ -54,9 +55,6 @@ pub struct Enrol {
     /// State directory for the identity, created so that only you can read it
     #[arg(long, value_name = "DIR")]
     state: PathBuf,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -69,11 +67,11 @@ pub struct File {
 impl Command {
     pub(super) async fn run(self, logs: &telemetry::Flags) -> anyhow::Result<()> {
         match self {
-            Self::Enrol(Enrol { web, secret, name, state, json }) => {
+            Self::Enrol(Enrol { web, secret, name, state }) => {
                 let secret = prompt::secret(&secret)?.to_string();
                 let options =
                     enrol::Options { web, secret, kind: EnrolKind::Connector, name, state_dir: state.clone() };
-                say_enrolled(&enrol::enrol(options).await?, &state, json)
+                say_enrolled(&enrol::enrol(options).await?, &state)
             }
             Self::Run(file) => run(&file.config, logs).await,
             Self::Serve(file) => service::serve(ROLE, &file.config.with_file_name(LOG), run(&file.config, logs)).await,

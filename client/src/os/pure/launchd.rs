@@ -4,9 +4,7 @@
 
 /// The job's property list. It starts with the machine, restarts when it ends, and has time to drain.
 pub(crate) fn job(label: &str, command: &[&str], log: &str) -> String {
-    let string = |text: &str| {
-        format!("<string>{}</string>", text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;"))
-    };
+    let string = |text: &str| format!("<string>{}</string>", selvedge_types::printable::element_text(text));
     let (label, log, command) =
         (string(label), string(log), command.iter().map(|word| string(word)).collect::<String>());
     format!(

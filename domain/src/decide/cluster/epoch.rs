@@ -4,6 +4,7 @@
 //! held.
 
 use super::secret;
+use crate::Feature;
 use crate::command::{Disabled, PutBroker, Rejected, RejectedCode, Release, Subject};
 use crate::decide::machines::readmission;
 use crate::decide::people::{access, account, bar};
@@ -90,7 +91,7 @@ pub(crate) fn begin_epoch(draft: &mut Draft, begin: &BeginEpoch) -> Result<(), R
     account::void_grants(draft);
     let earlier = secret::node_with(draft.state, &begin.sealing_key);
     forget_brokers(draft);
-    if begin.holds && draft.state.has_version_4() {
+    if begin.holds && draft.state.supports(Feature::LostIds) {
         draft.put_quiet(&LostIds {
             start: Id::new(after.epoch, after.seq + 1),
             end: Id::new(epoch, 0),
@@ -226,7 +227,7 @@ fn apply_beyond(draft: &mut Draft, beyond: &Beyond) {
             }
         }
     }
-    if draft.state.has_version_4() {
+    if draft.state.supports(Feature::EndDates) {
         crate::decide::people::end_date::restore(draft, &beyond.end_dates);
     } else {
         crate::decide::people::end_date::disable_dated(draft, &beyond.end_dates);

@@ -1,5 +1,6 @@
 //! Deletes rows that are no longer needed: otherwise the state would grow for as long as a cluster lives.
 
+use crate::Feature;
 use crate::command::{Rejected, RowKey};
 use crate::decide::Draft;
 use crate::limits::{ADDRESS_MS, REQUEST_MS, SEGMENT_HOLD_S_MAX};
@@ -54,7 +55,7 @@ impl Ends for Login {
 
 impl Ends for PortalToken {
     fn is_over(&self, state: &State, now_ms: u64) -> bool {
-        match state.has_version_4() {
+        match state.supports(Feature::EndedPortalTokens) {
             true => self.expires_ms.max(self.created_ms).saturating_add(ENDED_MS) <= now_ms,
             false => self.has_ended(state, now_ms),
         }

@@ -26,6 +26,7 @@ use super::people::{leaver, lifetime};
 use super::{
     Draft, VERSION, VERSION_FIRST, check_name, check_secret, check_sha256, forbidden, forget_all, invalid, not_found,
 };
+use crate::Feature;
 use crate::command::{ActorKind, DrainBroker, InitCluster, PutBroker, PutSettings, Rejected, RejectedCode, SetLimit};
 use crate::event::{Event, JournalCompacted, TimeSet};
 use crate::limits::{
@@ -111,7 +112,7 @@ pub(super) fn raise_min_version(draft: &mut Draft, version: u32) -> Result<(), R
     }
     if version != cluster.version {
         upgrade::raise(draft, cluster, version);
-        if draft.state.has_version_4() && !is_rescue {
+        if draft.state.supports(Feature::Leavers) && !is_rescue {
             leaver::check_has_owner(draft.state)?;
         }
     }
@@ -257,7 +258,7 @@ pub(super) fn set_limit(draft: &mut Draft, set: &SetLimit) -> Result<(), Rejecte
     if cluster.limit(limit) != value {
         cluster.limits.insert(limit as u32, value);
         draft.emit(Event::ClusterPut(cluster));
-        if limit == Limit::KeyLifeMs && draft.state.has_version_4() {
+        if limit == Limit::KeyLifeMs && draft.state.supports(Feature::ShortenedLifetimes) {
             lifetime::shorten_keys(draft);
         }
     }

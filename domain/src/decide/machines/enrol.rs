@@ -1,6 +1,7 @@
 //! Enrolment: secrets with a limited number of uses, the identities they enrol, and their certificates.
 
 use super::{retire, site};
+use crate::Feature;
 use crate::command::{ActorKind, CertificateIssued, CreateEnrolKey, Enrol, Rejected, RejectedCode, Subject};
 use crate::credential::CredentialKind;
 use crate::decide::people::{login, maker};
@@ -180,7 +181,7 @@ pub(crate) fn enrol(draft: &mut Draft, enrol: &Enrol) -> Result<(), Rejected> {
     }
     // A broker can do as much as an owner's token.
     if key.kind() == EnrolKind::Broker
-        && draft.state.has_version_4()
+        && draft.state.supports(Feature::Leavers)
         && draft.state.departed_maker(CredentialKind::AdminToken, key.maker.clone()).is_some()
     {
         return Err(Rejected::new(
@@ -353,7 +354,7 @@ fn mark_renewed(draft: &mut Draft, issued: &CertificateIssued) -> Result<(), Rej
 
 pub(crate) fn put_certificate(draft: &mut Draft, issued: CertificateIssued, generation: u64) {
     let CertificateIssued { serial, subject, key_sha256, not_after_ms, authority, knows, .. } = issued;
-    let issued_ms = if draft.state.has_version_4() { draft.now_ms() } else { 0 };
+    let issued_ms = if draft.state.supports(Feature::CertificateHistory) { draft.now_ms() } else { 0 };
     draft.emit(Event::CertificatePut(Certificate {
         serial,
         subject,

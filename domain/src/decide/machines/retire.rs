@@ -1,5 +1,6 @@
 //! Removes a machine or device at its own request, and passes an agent's enforcement to its replacement.
 
+use crate::Feature;
 use crate::command::{Rejected, RejectedCode, Retire, Subject};
 use crate::decide::people::{access, login};
 use crate::decide::{Draft, forbidden, invalid};
@@ -51,7 +52,7 @@ pub(crate) fn inherit_enforcement(draft: &mut Draft, new: &Agent) {
 
 /// An agent's own confirmed mode `enforce`, which outlasts its revocation from cluster version 4.
 pub(crate) fn lasting_enforcement(state: &State, agent: Id) -> Option<Enforcement> {
-    let own = state.by_id::<Enforcement>(agent).filter(|_| state.has_version_4());
+    let own = state.by_id::<Enforcement>(agent).filter(|_| state.supports(Feature::LastingEnforcement));
     own.filter(|row| row.mode() == Mode::Enforce && row.until_ms == 0)
 }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::claims;
+use crate::Feature;
 use crate::command::{ActorKind, ChangeGroup, GroupFields, Rejected, RejectedCode};
 use crate::decide::policy::reference;
 use crate::decide::{Draft, check_version, invalid, not_found};
@@ -40,7 +41,8 @@ pub(crate) fn create_in(draft: &mut Draft, directory: Id, fields: &GroupFields) 
         denied_names: Vec::new(),
         disabled: false,
         // Brokers create the groups of GitHub teams.
-        is_local: !matches!(draft.actor.kind, ActorKind::Directory | ActorKind::Broker) && draft.state.has_version_4(),
+        is_local: !matches!(draft.actor.kind, ActorKind::Directory | ActorKind::Broker)
+            && draft.state.supports(Feature::LocalGroups),
     }));
     draft.ids.push(id);
     if !members.is_empty() {
@@ -90,7 +92,7 @@ pub(crate) fn change_in(draft: &mut Draft, directory: Id, change: &ChangeGroup) 
     changed.version += 1;
     changed.modified_ms = draft.now_ms();
     let is_renamed = changed.display_name != group.display_name;
-    if (is_renamed || changed.external_id != group.external_id) && draft.state.has_version_4() {
+    if (is_renamed || changed.external_id != group.external_id) && draft.state.supports(Feature::NamesakeDenies) {
         changed.denied_names = draft.state.denied_names(&group);
     }
     draft.emit(Event::GroupPut(changed));
@@ -106,7 +108,7 @@ pub(crate) fn change_in(draft: &mut Draft, directory: Id, change: &ChangeGroup) 
 
 /// Updates the policies that deny a group by the name that it has in its source.
 fn extend_denies(draft: &mut Draft, id: Id) {
-    if draft.state.has_version_4()
+    if draft.state.supports(Feature::NamesakeDenies)
         && let Some(group) = draft.state.by_id::<Group>(id)
         && let Some(name) = group.source_name()
     {

@@ -8,7 +8,7 @@ use crate::command::RecordMail;
 use crate::decide::Draft;
 use crate::rows::{Account, MailStatus, User};
 use crate::state::IndexKey;
-use crate::{Rejected, State};
+use crate::{Feature, Rejected, State};
 
 impl State {
     /// Returns true if an invitation may be mailed to the user's name. The user need not exist yet.
@@ -23,7 +23,9 @@ impl State {
     pub fn invited_as(&self, user: &User) -> String {
         match self.by_id::<Account>(user.id()) {
             Some(account) => account.invited_as,
-            None if self.has_version_4() && is_as_created(user) && self.is_local_user(user) => user.user_name.clone(),
+            None if self.supports(Feature::InvitationMail) && is_as_created(user) && self.is_local_user(user) => {
+                user.user_name.clone()
+            }
             None => String::new(),
         }
     }
@@ -58,7 +60,7 @@ pub(crate) fn pin_names(draft: &mut Draft) {
 /// Sets [`Account::had_role`], before a restore removes all roles.
 pub(crate) fn remember_roles(draft: &mut Draft) {
     for account in Vec::from_iter(draft.state.rows::<Account>()) {
-        if draft.state.has_version_4() && leaver::has_role(draft.state, account.id()) {
+        if draft.state.supports(Feature::InvitationMail) && leaver::has_role(draft.state, account.id()) {
             draft.put_quiet(&Account { had_role: true, ..account });
         }
     }

@@ -9,7 +9,7 @@ use crate::decide::Draft;
 use crate::end_date::is_later;
 use crate::rows::{Account, AdminRole, EnrolKind, Group, Maker, Token, User};
 use crate::state::{Table, decoded};
-use crate::{Actor, ActorKind, Body, Envelope, Event, Id, Permission, Rejected, RejectedCode, State};
+use crate::{Actor, ActorKind, Body, Envelope, Event, Feature, Id, Permission, Rejected, RejectedCode, State};
 
 /// The maker of a directory's token, decoded without the rest of the row.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -24,7 +24,7 @@ pub(crate) fn guarded(
     body: &Body,
     decide: fn(&mut Draft, &Body) -> Result<(), Rejected>,
 ) -> Result<(), Rejected> {
-    if !draft.state.has_version_4() {
+    if !draft.state.supports(Feature::Leavers) {
         return decide(draft, body);
     }
     draft.departed_maker = departed_maker(draft).filter(|maker| !enables_only_owner(draft.state, body, maker));

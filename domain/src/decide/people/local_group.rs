@@ -16,7 +16,7 @@ use crate::end_date::{has_passed, is_later};
 use crate::limits::{GROUP_CHANGES_MAX, LISTED_USERS_MAX};
 use crate::rows::{AdminRole, Group, Reference, User};
 use crate::state::{IndexKey, Unnamed};
-use crate::{Event, Rejected, RejectedCode, State, spec};
+use crate::{Event, Feature, Rejected, RejectedCode, State, spec};
 
 /// Adds a user to groups, which are created if they are missing, and removes the user from others.
 pub(crate) fn regroup(draft: &mut Draft, user: &User, changes: &GroupChanges) -> Result<(), Rejected> {
@@ -240,8 +240,9 @@ impl State {
     pub fn editable_groups(&self, written: &str) -> Vec<Group> {
         let name = self.without_local_prefix(written);
         let local = self.local_directory().and_then(|local| self.find::<Group>(IndexKey::scoped(local.id(), name)));
-        let list =
-            self.find(IndexKey::name(name)).filter(|_| self.has_version_4() && (name == written || local.is_none()));
+        let list = self
+            .find(IndexKey::name(name))
+            .filter(|_| self.supports(Feature::LocalGroups) && (name == written || local.is_none()));
         local.into_iter().chain(list).collect()
     }
 

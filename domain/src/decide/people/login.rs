@@ -3,6 +3,7 @@
 //! Brokers that serve `web` have verified the user; here it is decided whether the user and the device may.
 
 use super::{local_group, sign_out, user};
+use crate::Feature;
 use crate::command::{
     AnswerLoginCode, AskLoginCode, ConfirmLogins, LogIn, LogInOn, LogOut, NewDevice, Rejected, RejectedCode,
     SealedField, SetGroupRole, UserFields,
@@ -330,7 +331,7 @@ pub(crate) fn set_group_role(draft: &mut Draft, set: &SetGroupRole) -> Result<()
     if group.disabled && role != AdminRole::Unspecified {
         return Err(invalid("a disabled group cannot have a role: enable it first"));
     }
-    if group.directory.is_none() && draft.state.has_version_4() {
+    if group.directory.is_none() && draft.state.supports(Feature::LocalGroups) {
         if role == AdminRole::Unspecified {
             return Ok(());
         }

@@ -9,7 +9,7 @@ use crate::decide::{Draft, not_found};
 use crate::rows::{
     Account, AdminRole, Device, Directory, EnrolKey, EnrolKind, JoinRule, Maker, Phone, PortalToken, Row, Token, User,
 };
-use crate::{Event, Id, Permission, Rejected, RejectedCode, State};
+use crate::{Event, Feature, Id, Permission, Rejected, RejectedCode, State};
 
 /// The actor as the maker of a credential; none under rules that do not record it.
 pub(crate) fn actor(draft: &Draft) -> Option<Maker> {
@@ -115,7 +115,7 @@ pub(crate) fn revoke(draft: &mut Draft, credential: &Issued) -> Result<(), Rejec
 
 /// The hash that a directory keeps when its SCIM token is replaced or revoked.
 pub(crate) fn former_token(state: &State, old: &Directory) -> Vec<u8> {
-    let is_kept = state.has_version_4() && !old.token_sha256.is_empty();
+    let is_kept = state.supports(Feature::FormerScimTokens) && !old.token_sha256.is_empty();
     if is_kept { &old.token_sha256 } else { &old.former_token_sha256 }.clone()
 }
 

@@ -12,8 +12,8 @@ use crate::event::{Deleted, Event, MembersChanged};
 use crate::id::Id;
 use crate::limits::LISTED_USERS_MAX;
 use crate::rows::{Directory, Group, LISTED, Members, Reference, User};
-use crate::spec;
 use crate::state::{IndexKey, Shared, State, Table, Unnamed};
+use crate::{Feature, spec};
 
 /// Creates or replaces a group. `restored` has its users in the revision that a rollback returns to.
 pub(crate) fn put(draft: &mut Draft, group: &spec::Group, restored: Option<Vec<Reference>>) -> Result<(), Rejected> {
@@ -29,7 +29,7 @@ pub(crate) fn put(draft: &mut Draft, group: &spec::Group, restored: Option<Vec<R
     let pushed = |directory: &Directory| draft.state.is_taken::<Group>(IndexKey::scoped(directory.id(), name), None);
     // A rollback may bring back the twin of a directory's group.
     if old.is_none()
-        && !(restored.is_some() && draft.state.has_version_4())
+        && !(restored.is_some() && draft.state.supports(Feature::LocalGroups))
         && let Some(directory) = draft.state.rows::<Directory>().find(pushed)
     {
         let message = format!("group `{name}`: directory `{}` already has a group of this name", directory.name);

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::delegation::{self, lead};
 use super::rollback::Rollback;
 use super::{portal, publish, reference, revision};
+use crate::Feature;
 use crate::command::{Apply, CompiledPolicy, PolicyReference, Rejected, RejectedCode, SealedField};
 use crate::decide::audit::channel;
 use crate::decide::cluster::secret;
@@ -72,7 +73,7 @@ pub(crate) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
     }
     super::rename::all(draft, change, &reversed)?;
     puts.sort_by_key(|(object, _)| rank(object.key().kind));
-    if rollback.is_some() && draft.state.has_version_4() {
+    if rollback.is_some() && draft.state.supports(Feature::PublishedTakeover) {
         puts.iter().for_each(|(object, _)| publish::hand_back(draft, object));
     }
     for (object, one) in puts.into_iter().filter(|(object, _)| !object.is_published()) {
@@ -82,7 +83,7 @@ pub(crate) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
         secret::put_fields(draft, table_of(object.key().kind), &one.secrets)?;
     }
     super::disabling::all(draft, change, then)?;
-    if draft.state.has_version_4() && draft.state.position() != before {
+    if draft.state.supports(Feature::PublishedTakeover) && draft.state.position() != before {
         if seen.iter().any(|key| key.kind == Kind::Segment) {
             publish::displace(draft)?;
         }
@@ -279,7 +280,7 @@ fn put(
             put_row(draft, &name, row, Event::SegmentGroupPut, rows::SegmentGroup::id);
         }
         Object::Segment(segment) => {
-            if !draft.state.has_version_4() {
+            if !draft.state.supports(Feature::PublishedTakeover) {
                 publish::check_is_not_published(draft.state, &name)?;
             }
             let row = segment_row(draft, segment)?;

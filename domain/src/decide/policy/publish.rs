@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::revision;
+use crate::Feature;
 use crate::command::{Publish, Rejected, RejectedCode, Service};
 use crate::decide::machines::ephemeral;
 use crate::decide::{Draft, invalid};
@@ -204,7 +205,11 @@ pub(crate) fn check_denies(state: &State) -> Result<(), Rejected> {
                 "policy `{policy}` denies the published application `{}`, which its publisher can withdraw: add a \
                  `kind: Segment` with that name and host in the same change to replace it{}",
                 segment.name,
-                if state.has_version_4() { "" } else { " once `selvedge cluster finalise` has finalised the upgrade" }
+                if state.supports(Feature::PublishedTakeover) {
+                    ""
+                } else {
+                    " once `selvedge cluster finalise` has finalised the upgrade"
+                }
             )));
         }
     }

@@ -15,8 +15,8 @@ use crate::id::Id;
 use crate::limits::{Limit, POLICY_BYTES_MAX, POLICY_TESTS_MAX};
 use crate::policy::{directory_of, excludes, is_there, name_now, resolve, without_names};
 use crate::rows::{self, Directory, Policy, Reference};
-use crate::spec;
 use crate::state::{IndexKey, Shared, State, Table, Unnamed};
+use crate::{Feature, spec};
 
 /// First rules version in which policies may refer to objects that do not exist.
 const WAITING_SINCE: u32 = 2;
@@ -95,7 +95,7 @@ pub(crate) fn put_policy(
         expired: crate::end_date::has_passed(expires_ms, draft.now_ms()),
         scope,
     };
-    if draft.state.has_version_4() {
+    if draft.state.supports(Feature::NamesakeDenies) {
         // These differ from `before` in a rollback.
         let current = matched(draft.state, old.as_ref().map_or(&[], |old| &old.references), &compiled.references);
         for ((reference, before), current) in row.references.iter_mut().zip(before).zip(current) {
@@ -176,7 +176,9 @@ pub(crate) fn refer(
             let is_other = |own: &&Reference| directory_of(state, own) != directory_of(state, &found);
             Ok(own.filter(is_other).map_or(found, kept))
         }
-        Err(Unnamed::Ambiguous) if own.is_none() && state.has_version_4() && excludes() => Ok(waiting(kind, written)),
+        Err(Unnamed::Ambiguous) if own.is_none() && state.supports(Feature::NamesakeDenies) && excludes() => {
+            Ok(waiting(kind, written))
+        }
         Err(Unnamed::Ambiguous) => own.map(kept).ok_or(Unnamed::Ambiguous),
         // Directories push these in their own time; other kinds are in the same files as the policy.
         Err(Unnamed::Unknown) if ["User", "Group", "Workload"].contains(&kind) => {
@@ -263,7 +265,8 @@ pub(crate) fn awaiting(draft: &Draft, kind: &str, directory: Option<Id>, name: &
     }
     let mut policies = namesakes::denying(draft.state, kind, name);
     // A group that is created here replaces a deleted one, however either is stored.
-    let is_created_here = kind == "Group" && draft.state.has_version_4() && draft.actor.kind != ActorKind::Directory;
+    let is_created_here =
+        kind == "Group" && draft.state.supports(Feature::LocalGroups) && draft.actor.kind != ActorKind::Directory;
     let is_team = || directory.and_then(|id| draft.state.by_id::<Directory>(id)).is_some_and(|row| row.is_github());
     let local = (is_created_here && !is_team()).then(|| draft.state.local_directory()?.id).flatten();
     for name in names_of(draft.state, directory.or(local), name) {

@@ -11,7 +11,7 @@ use crate::policy::{is_there, resolve};
 use crate::rows::{Group, JoinRule, Policy, Receiver, Reference, Segment, SegmentGroup, WebApplication};
 use crate::spec::{Edit, Key, Kind};
 use crate::state::{IndexKey, Table};
-use crate::{Event, Id, Rejected, State};
+use crate::{Event, Feature, Id, Rejected, State};
 
 /// Former names that an object remembers.
 const FORMER_NAMES_MAX: usize = 10;
@@ -25,7 +25,7 @@ pub(crate) fn reversed(
     deletes: &mut Vec<Key>,
 ) -> Result<Vec<Edit>, Rejected> {
     let mut renames = Vec::new();
-    if !now.has_version_4() {
+    if !now.supports(Feature::Renames) {
         return Ok(renames);
     }
     for key in change.puts.iter().filter_map(|put| Some(put.object.as_ref()?.key())) {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 use prost::Message as _;
 use selvedge_domain::command::PutCheckpointKey;
-use selvedge_domain::{Body, State};
+use selvedge_domain::{Body, Feature, State};
 use selvedge_proto::control::{Checkpoint, SignedCheckpoint};
 use selvedge_proto::private_file;
 use tokio_util::sync::CancellationToken;
@@ -112,7 +112,8 @@ impl Edge {
     async fn publish_checkpoint_key(&self, key: &Key) {
         let ground = &self.ground;
         while !key.is_published(&ground.state(), ground.node()) {
-            let is_possible = ground.state().has_version_4() && ground.state().broker(ground.node()).is_some();
+            let is_possible =
+                ground.state().supports(Feature::CheckpointKeys) && ground.state().broker(ground.node()).is_some();
             if is_possible
                 && ground.lease_open()
                 && let Err(error) = ground.propose(key.publication()).await

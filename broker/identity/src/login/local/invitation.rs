@@ -18,7 +18,7 @@ use selvedge_domain::command::AcceptInvitation;
 use selvedge_domain::limits::FRESH_LOGIN_MS;
 use selvedge_domain::rows::{AdminRole, Login, User};
 use selvedge_domain::state::IndexKey;
-use selvedge_domain::{Asker, Body};
+use selvedge_domain::{Asker, Body, Feature};
 use selvedge_proto::places::prefix;
 use serde::{Deserialize, Serialize};
 
@@ -111,7 +111,7 @@ pub(super) async fn accept(
     if !entered.passkey.is_empty() {
         match Answer::parse(&entered.passkey).and_then(|answer| answer.created(entered.expected(&context))) {
             Ok(mut passkey) => {
-                if !context.cluster.state().has_version_4() {
+                if !context.cluster.state().supports(Feature::OwnPasskeys) {
                     passkey.credential_id.clear();
                 }
                 accept.passkey = Some(passkey);

@@ -9,10 +9,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use selvedge_broker_context::Problem;
 use selvedge_broker_context::bearer::sha256;
-use selvedge_domain::Id;
 use selvedge_domain::command::PasskeyChange;
 use selvedge_domain::limits::PASSKEYS_MAX;
 use selvedge_domain::rows::Passkey;
+use selvedge_domain::{Feature, Id};
 use serde::{Deserialize, Serialize};
 
 use super::local_user;
@@ -53,7 +53,7 @@ impl Passkeys {
         let Ok((user, account)) = own.state.local_user(local_user(&own.user)) else { return Ok(None) };
         let state = to_text(context, &Registration(own.login.id()))?;
         let keys = &account.passkeys;
-        let is_supported = own.state.has_version_4();
+        let is_supported = own.state.supports(Feature::OwnPasskeys);
         let is_fresh = own.login.is_fresh_and_local(context.cluster.now_ms());
         Ok(Some(Self {
             keys: keys.iter().map(|key| (key.label().to_owned(), hex::encode(&key.public_key))).collect(),

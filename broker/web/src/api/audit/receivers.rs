@@ -85,9 +85,13 @@ pub(crate) async fn test(
 fn warnings(context: &Context, receiver: &Receiver) -> Vec<String> {
     let now_ms = context.cluster.now_ms();
     let broker = broker_name(context);
-    let mut findings =
-        selvedge_broker_jobs::health::receivers(&context.cluster.state(), &context.exporter, &broker, now_ms);
-    findings.retain(|finding| finding.subject == format!("{} from {broker}", receiver.name));
+    let findings = selvedge_broker_jobs::health::of_receiver(
+        &context.cluster.state(),
+        &context.exporter,
+        receiver,
+        &broker,
+        now_ms,
+    );
     let mut warnings: Vec<String> = findings.into_iter().map(|finding| finding.message).collect();
     if let Some((error, _)) = context.exporter.delivered(receiver.id()).error
         && context.exporter.waiting(&context.cluster.state(), receiver.id()) > 0

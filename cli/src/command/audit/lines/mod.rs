@@ -109,7 +109,7 @@ struct Report {
     added: BTreeSet<String>,
 }
 
-pub fn run(file: &Path, signers: &Signers, in_order: bool, as_json: bool) -> anyhow::Result<ExitCode> {
+pub fn run(file: &Path, signers: &Signers, in_order: bool) -> anyhow::Result<ExitCode> {
     use anyhow::Context as _;
     let unreadable = || format!("cannot read `{}`", file.display());
     let opened = File::open(file).with_context(unreadable)?;
@@ -122,7 +122,7 @@ pub fn run(file: &Path, signers: &Signers, in_order: bool, as_json: bool) -> any
         file.display()
     );
     let Report { problems, lines, sealed, sealed_by_others, unsealed, ignored, added, .. } = &report;
-    if as_json {
+    if output::is_json() {
         let ok = problems.is_empty();
         output::json(&json!({
             "ok": ok, "lines": lines, "sealed": sealed, "sealed_by_others": sealed_by_others, "unsealed": unsealed,

@@ -25,17 +25,11 @@ pub enum Command {
     #[cfg(feature = "broker")]
     Init(recovery::Init),
     /// Write a backup now, on every broker that has a recovery key
-    Create {
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
+    #[command(arg = output::json_flag())]
+    Create,
     /// List the stored backups
-    List {
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
+    #[command(arg = output::json_flag())]
+    List,
     /// Decrypt a backup and check its signature and contents; needs no cluster
     #[cfg(feature = "broker")]
     Verify(recovery::Verify),
@@ -47,21 +41,21 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
         Command::Init(args) => recovery::init(args, global).await,
         #[cfg(feature = "broker")]
         Command::Verify(args) => recovery::verify(&args),
-        Command::Create { json } => {
+        Command::Create => {
             let mut brokers = Brokers::find(&crate::command::client(global)?).await?;
             if !brokers.have_key() {
                 bail!("{NO_KEY}");
             }
             let files = brokers.create().await;
-            brokers.show(files, json)
+            brokers.show(files)
         }
-        Command::List { json } => {
+        Command::List => {
             let mut brokers = Brokers::find(&crate::command::client(global)?).await?;
             if !brokers.have_key() {
                 warn(format_args!("warning: {NO_KEY}"));
             }
             let files = brokers.list().await;
-            brokers.show(files, json)
+            brokers.show(files)
         }
     }
 }
@@ -155,8 +149,8 @@ impl Brokers {
         self.writers.iter().any(|(_, status)| status.public_key.is_some())
     }
 
-    fn show(&self, backups: Vec<BackupFile>, json: bool) -> anyhow::Result<ExitCode> {
-        if json {
+    fn show(&self, backups: Vec<BackupFile>) -> anyhow::Result<ExitCode> {
+        if output::is_json() {
             output::json(&BackupList { backups })?;
         } else {
             let row =

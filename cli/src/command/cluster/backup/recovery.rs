@@ -18,6 +18,7 @@ use crate::command::warn;
 use crate::output;
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct Init {
     /// File to create for a new recovery key; store it away from the brokers
     #[arg(long, value_name = "FILE", default_value = "recovery.key")]
@@ -25,21 +26,16 @@ pub struct Init {
     /// Replace the existing recovery key; earlier backups still need the old one
     #[arg(long)]
     rotate: bool,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct Verify {
     /// Backup file
     file: PathBuf,
     /// The cluster's recovery key
     #[arg(long, value_name = "FILE")]
     recovery_key: PathBuf,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 pub(super) async fn init(args: Init, global: &Global) -> anyhow::Result<ExitCode> {
@@ -69,7 +65,7 @@ pub(super) async fn init(args: Init, global: &Global) -> anyhow::Result<ExitCode
         *status = client.ask("/api/v1/backups/key", &body).await.context(failed)?;
     }
     let files = brokers.create().await;
-    brokers.show(files, args.json)
+    brokers.show(files)
 }
 
 pub(super) fn verify(args: &Verify) -> anyhow::Result<ExitCode> {
@@ -77,7 +73,7 @@ pub(super) fn verify(args: &Verify) -> anyhow::Result<ExitCode> {
     let head = SnapshotHead::read(&backup.dir.join(SNAPSHOT)).with_context(|| unusable(&args.file))?;
     let issuer = Issuer::open(&backup.dir, &backup.seal()).with_context(|| unusable(&args.file))?;
     let manifest = &backup.manifest;
-    if args.json {
+    if output::is_json() {
         output::json(&json!({
             "cluster_id": head.cluster_id, "pin": issuer.anchors().pin().to_string(), "broker": manifest.broker,
             "time_ms": manifest.time_ms, "position": head.position, "tables": head.tables, "missing": manifest.missing,

@@ -51,12 +51,10 @@ pub struct Args {
 }
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct KeyArgs {
     #[command(flatten)]
     of: OfBroker,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 pub async fn run(args: super::rotate::Args, global: &Global) -> anyhow::Result<ExitCode> {
@@ -75,7 +73,7 @@ pub async fn run(args: super::rotate::Args, global: &Global) -> anyhow::Result<E
         if let Some(path) = &args.root.root_key {
             RootKey::read(path)?.root_in(&history)?;
         }
-        if args.json {
+        if output::is_json() {
             output::json(&json!({ "report": report }))?;
         } else {
             print(&report)?;
@@ -87,7 +85,7 @@ pub async fn run(args: super::rotate::Args, global: &Global) -> anyhow::Result<E
     let rotated = local::rotate_in_emergency(&config.data_dir, theft, successor).await?;
 
     let pin = rotated.pin;
-    if args.json {
+    if output::is_json() {
         output::json(&json!({ "fingerprint": pin.to_string(), "report": rotated.report }))?;
     } else {
         print(&rotated.report)?;
@@ -110,7 +108,7 @@ pub async fn run(args: super::rotate::Args, global: &Global) -> anyhow::Result<E
 
 pub fn broker_key(args: KeyArgs, global: &Global) -> anyhow::Result<ExitCode> {
     let key = local::stored_broker_key(&args.of.load(global)?.config)?.to_string();
-    if args.json {
+    if output::is_json() {
         output::json(&json!({ "key": key }))?;
     } else {
         output::line(key)?;

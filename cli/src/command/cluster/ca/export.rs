@@ -10,15 +10,13 @@ use crate::args::Global;
 use crate::output;
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct Args {
     /// Print the signed history of all CAs instead, for `audit verify --authorities`
     #[arg(long)]
     history: bool,
     #[command(flatten)]
     target: Target,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
@@ -27,7 +25,7 @@ pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
         output::line(ca.history().await?.to_json())?;
     } else {
         let export: Verbatim<CaExport> = ca.ask(CaRequest::Export).await?;
-        if args.json {
+        if output::is_json() {
             output::json(&export)?;
         } else {
             output::line(export.certificates.trim_end())?;

@@ -23,19 +23,18 @@ const SHORT_VALIDITY_DAYS: u64 = 90;
 
 /// Arguments of `ca csr`.
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag().help("Also print the requests as JSON"))]
 pub struct CsrArgs {
     /// Directory for brokers.csr, connectors.csr and clients.csr
     #[arg(long, value_name = "DIR", default_value = ".")]
     out: PathBuf,
-    /// Also print the requests as JSON
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
     target: Target,
 }
 
 /// Arguments of `ca import`.
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct ImportArgs {
     /// The three signed intermediates and every CA above them: PEM, DER or PKCS #7, in any order
     #[arg(required_unless_present = "remove", value_name = "FILE")]
@@ -43,9 +42,6 @@ pub struct ImportArgs {
     /// Remove the imported certificates, and return to the cluster's own root
     #[arg(long, conflicts_with = "files")]
     remove: bool,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
     target: Target,
 }
@@ -61,11 +57,11 @@ pub async fn csr(args: CsrArgs, global: &Global) -> anyhow::Result<ExitCode> {
     ] {
         let path = args.out.join(name);
         fs::write(&path, pem).with_context(|| format!("cannot write `{}`", path.display()))?;
-        if !args.json {
+        if !output::is_json() {
             output::line(path.display())?;
         }
     }
-    if args.json {
+    if output::is_json() {
         output::json(&requests)?;
     } else {
         warn("Have your CA sign each request as a subordinate CA, keeping its subject.");
@@ -84,7 +80,7 @@ pub async fn import(args: ImportArgs, global: &Global) -> anyhow::Result<ExitCod
     }
     let request = CaRequest::Import(CaImport { certificates, remove: args.remove });
     let imported: Verbatim<CaStatus> = args.target.open(global)?.ask(request).await?;
-    status::print(&imported, args.json)?;
+    status::print(&imported)?;
     if let Some(authority) = imported.authorities.iter().find(|authority| authority.signed_by.is_some())
         && authority.expires_ms < tls::system_time()() + SHORT_VALIDITY_DAYS * DAY_MS
     {

@@ -15,15 +15,13 @@ use crate::command::warn;
 use crate::output;
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct Args {
     /// The cluster's root key, which stays on this machine
     #[arg(long, value_name = "FILE")]
     root_key: PathBuf,
     #[command(flatten)]
     target: Target,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
@@ -35,8 +33,8 @@ pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
     for authority in root.renew(&history, tls::system_time()())? {
         latest = ca.ask(CaRequest::Renew(RenewedAuthority { authority: serde_json::to_value(authority)? })).await?;
     }
-    status::print(&latest, args.json)?;
-    if !args.json {
+    status::print(&latest)?;
+    if !output::is_json() {
         output::line("\nRenewed the intermediates under the cluster's own root.")?;
     }
     if is_imported {

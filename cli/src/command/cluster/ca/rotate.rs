@@ -26,6 +26,7 @@ const START_OPTIONS: [&str; 9] =
 
 #[derive(Debug, clap::Args)]
 #[command(group(clap::ArgGroup::new("end").conflicts_with_all(START_OPTIONS)))]
+#[command(arg = output::json_flag())]
 pub struct Args {
     #[command(flatten)]
     pub root: RootArgs,
@@ -48,9 +49,6 @@ pub struct Args {
     pub emergency: emergency::Args,
     #[command(flatten)]
     pub target: Target,
-    /// Print JSON
-    #[arg(long)]
-    pub json: bool,
 }
 
 pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
@@ -72,8 +70,8 @@ pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
     }
     let end = EndRotation { fingerprint, force: args.force };
     let is_done = args.no_wait || args.root.without_root_key || follow(&args, &ca, &end, &mut latest).await?;
-    status::print(&latest, args.json)?;
-    if latest.is_in(CaPhase::Idle) && !args.json {
+    status::print(&latest)?;
+    if latest.is_in(CaPhase::Idle) && !output::is_json() {
         output::line(if latest.fingerprint == end.fingerprint {
             "\nFinished the rotation. If you started it with `--new-root`, use that root key from now on."
         } else {

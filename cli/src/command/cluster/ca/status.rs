@@ -10,22 +10,20 @@ use crate::args::Global;
 use crate::output::{self, cells, clean};
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct Args {
     #[command(flatten)]
     target: Target,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
     let status: Verbatim<CaStatus> = args.target.open(global)?.ask(CaRequest::Status).await?;
-    print(&status, args.json)?;
+    print(&status)?;
     Ok(ExitCode::SUCCESS)
 }
 
-pub(super) fn print(status: &Verbatim<CaStatus>, as_json: bool) -> anyhow::Result<()> {
-    if as_json {
+pub(super) fn print(status: &Verbatim<CaStatus>) -> anyhow::Result<()> {
+    if output::is_json() {
         return output::json(status);
     }
     output::line(format_args!("cluster fingerprint {}", clean(&status.fingerprint)))?;

@@ -12,12 +12,14 @@ use reqwest::Method;
 use selvedge_api::phones::{NewPhoneProfile, PhoneProfile};
 use selvedge_proto::phone::KeyPair;
 use selvedge_types::phone::{Configuration, HOSTNAME};
+use selvedge_types::printable::element_text;
 use uuid::Uuid;
 
 use crate::api::{Client, Wait};
 use crate::output;
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct Export {
     /// User who owns the phone
     #[arg(long)]
@@ -34,9 +36,6 @@ pub struct Export {
     /// Portal group (default: the only one with phone access)
     #[arg(long, value_name = "NAME")]
     portal_group: Option<String>,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -54,7 +53,7 @@ pub(super) async fn run(args: Export, client: &Client) -> anyhow::Result<ExitCod
             crate::command::warn(format_args!("warning: cannot remove the incomplete `{path}`: {error}"));
         }
     })?;
-    if args.json {
+    if output::is_json() {
         output::json(&serde_json::json!({ "device": device, "file": path }))?;
     } else {
         output::line(output::clean(&format!("Added `{}` ({device}), and wrote its profile to {path}.", args.name)))?;
@@ -92,13 +91,12 @@ async fn add_phone(args: &Export, client: &Client, mut file: File) -> anyhow::Re
 ///
 /// **Source**: `MOBILECONFIG.md` of wireguard-apple.
 fn mobileconfig(endpoint: &str, wg_quick: &str) -> String {
-    let escaped = |text: &str| text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
     format!(
         include_str!("profile.mobileconfig"),
         identifier = endpoint.replace(|c: char| !c.is_ascii_alphanumeric(), "-"),
         profile_uuid = Uuid::new_v4(),
         tunnel_uuid = Uuid::new_v4(),
-        endpoint = escaped(endpoint),
-        wg_quick = escaped(wg_quick),
+        endpoint = element_text(endpoint),
+        wg_quick = element_text(wg_quick),
     )
 }

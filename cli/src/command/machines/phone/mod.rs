@@ -21,6 +21,7 @@ pub enum Command {
     /// The groups and applications replace the previous ones. Omit both to keep them.
     Enable(Enable),
     /// Turn phone access off and close its sessions; configurations work again after `enable`
+    #[command(arg = output::json_flag())]
     Disable {
         /// Also discard the portals' key, if it may have leaked; every phone then needs a new configuration
         #[arg(long)]
@@ -28,22 +29,17 @@ pub enum Command {
         /// Portal group (default: the only one with phone access)
         #[arg(long, value_name = "NAME")]
         portal_group: Option<String>,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
     /// Show the settings and count the phones; `selvedge device` lists and revokes them
-    Status {
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
+    #[command(arg = output::json_flag())]
+    Status,
     /// Add a phone for a user, and write its profile for an MDM system
     Export(export::Export),
 }
 
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("coverage").multiple(true).requires("groups"))]
+#[command(arg = output::json_flag())]
 pub struct Enable {
     /// Group whose members may use phones; can be repeated
     #[arg(long = "group", value_name = "NAME", num_args = 1.., requires = "coverage")]
@@ -63,21 +59,18 @@ pub struct Enable {
     /// Public UDP address of the portals (default: the previous one, or else their host name with port 51820)
     #[arg(long, value_name = "HOST:PORT")]
     endpoint: Option<String>,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     let client = crate::command::client(global)?;
     match command {
         Command::Enable(args) => enable(args, &client).await,
-        Command::Disable { replace_key, portal_group, json } => {
+        Command::Disable { replace_key, portal_group } => {
             let body = DisablePhones { replace_key, portal_group };
             let answer = client.change(Method::POST, &format!("{PATH}/disable"), &body, Wait::Enforced).await?;
-            crate::command::changed(&answer, "phone access turned off", json)
+            crate::command::changed(&answer, "phone access turned off")
         }
-        Command::Status { json } => status(&client, json).await,
+        Command::Status => status(&client).await,
         Command::Export(args) => export::run(args, &client).await,
     }
 }
@@ -101,13 +94,13 @@ pub(crate) async fn warn_about_new_key(client: &Client) {
 }
 
 async fn enable(args: Enable, client: &Client) -> anyhow::Result<ExitCode> {
-    let Enable { groups, applications, application_groups, all_applications, portal_group, endpoint, json } = args;
+    let Enable { groups, applications, application_groups, all_applications, portal_group, endpoint } = args;
     let body = EnablePhones { portal_group, endpoint, groups, all_applications, applications, application_groups };
     // The new settings may take access away.
     let answer: Verbatim<PhonesEnabled> =
         client.change(Method::POST, &format!("{PATH}/enable"), &body, Wait::Enforced).await?;
-    let code = crate::command::changed(&answer.clone().map(|it| it.changed), "phone access turned on", json)?;
-    if json {
+    let code = crate::command::changed(&answer.clone().map(|it| it.changed), "phone access turned on")?;
+    if output::is_json() {
         return Ok(code);
     }
     output::line(output::clean(&format!(
@@ -122,9 +115,9 @@ async fn enable(args: Enable, client: &Client) -> anyhow::Result<ExitCode> {
     Ok(code)
 }
 
-async fn status(client: &Client, as_json: bool) -> anyhow::Result<ExitCode> {
+async fn status(client: &Client) -> anyhow::Result<ExitCode> {
     let answer: Verbatim<PhoneAccessList> = client.read(PATH, &[]).await?;
-    if answer.portal_groups.is_empty() && !as_json {
+    if answer.portal_groups.is_empty() && !output::is_json() {
         output::line("Phone access is off. To turn it on, see `selvedge phone enable --help`.")?;
         return Ok(ExitCode::SUCCESS);
     }
@@ -142,6 +135,6 @@ async fn status(client: &Client, as_json: bool) -> anyhow::Result<ExitCode> {
         ]
     };
     let headers = ["portal group", "status", "endpoint", "groups", "applications", "phones", "signed in", "outdated"];
-    output::list(&answer, &headers, row, as_json)?;
+    output::list(&answer, &headers, row)?;
     Ok(ExitCode::SUCCESS)
 }

@@ -8,6 +8,7 @@ use crate::command::pages;
 use crate::output;
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub(super) struct Filter {
     /// Only this update group, such as `brokers`, `clients`, `connectors` or `connectors/NAME`
     #[arg(long)]
@@ -18,9 +19,6 @@ pub(super) struct Filter {
     /// Only machines that are offline or not up to date
     #[arg(long)]
     outdated: bool,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 pub(super) async fn show(client: &Client, filter: Filter) -> anyhow::Result<()> {
@@ -28,7 +26,7 @@ pub(super) async fn show(client: &Client, filter: Filter) -> anyhow::Result<()> 
     query.extend(filter.group.map(|group| ("group", group)));
     query.extend(filter.find.map(|find| ("find", find)));
     let status = pages::<UpdateStatus>(client, PATH, &query, |page| page.next.clone()).await?;
-    if filter.json {
+    if output::is_json() {
         return output::json(&status);
     }
     print_machines(&status.machines)?;

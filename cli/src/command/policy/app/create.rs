@@ -31,6 +31,7 @@ pub const DEFAULT_GROUP: &str = "default";
 pub const DEFAULT_REGION: &str = "default";
 
 #[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
 pub struct Create {
     /// URL, or host and ports: `https://wiki.internal`, `git.internal:22,443`, `10.1.2.3:8000-8099`.
     /// A name may come first
@@ -69,9 +70,6 @@ pub struct Create {
     /// Show what would change without changing it
     #[arg(long)]
     dry_run: bool,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
 }
 
 pub async fn run(args: Create, global: &Global) -> anyhow::Result<ExitCode> {
@@ -159,14 +157,14 @@ pub async fn run(args: Create, global: &Global) -> anyhow::Result<ExitCode> {
         body.dry_run = false;
         answer = client.change(Method::POST, "/api/v1/apply", &body, Wait::default()).await?;
     }
-    let exit = object::tell(answer, args.dry_run, args.json)?;
+    let exit = object::tell(answer, args.dry_run)?;
     for note in notes {
         warn(output::clean(&format!("note: {note}")));
     }
     if !has_policy {
         warn(format_args!("note: to give access, run `selvedge policy create NAME --app {name} --allow GROUP`"));
     }
-    if let ([group], false) = (&connectors[..], args.dry_run || args.json || led.is_some()) {
+    if let ([group], false) = (&connectors[..], args.dry_run || output::is_json() || led.is_some()) {
         offer_connector(&client, group, global).await?;
     }
     Ok(exit)

@@ -19,11 +19,8 @@ use crate::output;
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// List applications
-    List {
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
+    #[command(arg = output::json_flag())]
+    List,
     /// Show an application and the policies that apply to it
     #[command(mut_arg("name", |arg| arg.help(target::HELP)))]
     Show(Show),
@@ -56,11 +53,11 @@ struct Application<'a> {
 pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     let all = async || anyhow::Ok(apply::all(&crate::command::client(global)?, &[]).await?.objects);
     match command {
-        Command::List { json: true } => {
+        Command::List if output::is_json() => {
             output::json(&json!({ "applications": Vec::from_iter(segments(&all().await?)) }))?
         }
-        Command::List { json: false } => output::table(&COLUMNS, segments(&all().await?).map(row))?,
-        Command::Show(Show { name, json }) => show(&all().await?, &name, json)?,
+        Command::List => output::table(&COLUMNS, segments(&all().await?).map(row))?,
+        Command::Show(Show { name }) => show(&all().await?, &name)?,
         Command::Create(args) => return create::run(args, global).await,
         Command::Set(args) => return set::run(args, global).await,
         Command::Rename(args) => return args.run(Kind::Segment, global).await,
@@ -79,13 +76,13 @@ fn row(app: &Segment) -> Vec<String> {
     output::cells![app.name, hosts, app.tcp, app.udp, app.connector_groups, status]
 }
 
-fn show(objects: &[Object], name: &str, as_json: bool) -> anyhow::Result<()> {
+fn show(objects: &[Object], name: &str) -> anyhow::Result<()> {
     let segment = target::find(objects, name)?;
     let policies: Vec<&Policy> = policy_rules::policies(objects).filter(|policy| may_apply(policy, segment)).collect();
-    if as_json {
+    if output::is_json() {
         return output::json(&Application { segment, policies: policies.iter().map(|it| it.name.as_str()).collect() });
     }
-    output::details(segment, false)?;
+    output::details(segment)?;
     output::line("\nPolicies that may apply; `selvedge policy who-can` shows the result:")?;
     policy_rules::table(policies)
 }

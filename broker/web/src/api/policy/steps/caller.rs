@@ -9,7 +9,7 @@ use selvedge_domain::policy::{Context as Circumstances, Principal};
 use selvedge_domain::rows::{Device, Login, Placement, Portal, WebApplication, Workload};
 use selvedge_domain::segment::{Endpoint, parse_network};
 use selvedge_domain::state::IndexKey;
-use selvedge_domain::words::duration;
+use selvedge_domain::words::span;
 use selvedge_domain::{Id, State};
 
 use crate::Context;
@@ -66,7 +66,7 @@ impl CallerSteps<'_> {
             return AccessStep::failed(StepKind::SignIn, format!("not signed in {place}"))
                 .with_details(["The results below apply once the user signs in".to_owned()]);
         };
-        let text = format!("signed in {place} {} ago", duration(circumstances.now_ms.saturating_sub(login.login_ms)));
+        let text = format!("signed in {place} {} ago", span(circumstances.now_ms.saturating_sub(login.login_ms)));
         let actual = Circumstances {
             auth_time_ms: Some(login.login_ms),
             auth_methods: Vec::new(),

@@ -14,7 +14,7 @@ use selvedge_broker_core::background;
 use selvedge_broker_core::overload::Work;
 use selvedge_domain::rows::{Broker, BrokerRole, Transport};
 use selvedge_domain::segment::{Endpoint, transport_name};
-use selvedge_domain::words::duration;
+use selvedge_domain::words::span;
 use selvedge_proto::frame::SessionCode;
 use tokio::time::timeout;
 
@@ -147,9 +147,9 @@ impl LastConnection {
     fn step(&self, now_ms: u64) -> AccessStep {
         let age_ms = now_ms.saturating_sub(self.at_ms);
         let Some(why) = &self.failure else {
-            return AccessStep::ok(StepKind::Server, format!("the last connection succeeded {} ago", duration(age_ms)));
+            return AccessStep::ok(StepKind::Server, format!("the last connection succeeded {} ago", span(age_ms)));
         };
-        let text = format!("the last connection failed {} ago: {}", duration(age_ms), why.replace('_', " "));
+        let text = format!("the last connection failed {} ago: {}", span(age_ms), why.replace('_', " "));
         if age_ms > FAILURE_COUNTS_MS {
             return AccessStep::unknown(StepKind::Server, text);
         }
