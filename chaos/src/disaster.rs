@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use crate::lab::Epoch;
 use crate::load::{directory, watch};
 use crate::plan::{Disaster, Kind};
-use crate::run::{Run, say, until};
+use crate::run::{Run, until};
 
 /// Time limit for a disaster and its cure, without the time that the scenario gives it.
 const CURE_LIMIT: Duration = Duration::from_secs(600);
@@ -35,8 +35,7 @@ pub(crate) async fn inject(run: &Run, disaster: Disaster, lasts: Duration) -> an
             Disaster::ClockAhead => clock_ahead(run, lasts).await,
         }
     };
-    let proof = timeout(CURE_LIMIT + lasts, cured).await.context("the cure timed out")?;
-    proof.inspect_err(|error| say(&format!("{error:#}")))
+    timeout(CURE_LIMIT + lasts, cured).await.context("the cure timed out")?
 }
 
 async fn restore(run: &Run, is_renewed: bool, lasts: Duration) -> anyhow::Result<String> {

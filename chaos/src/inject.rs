@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use futures::future::try_join_all;
+use futures::future::join_all;
 use rustix::process::Signal;
 use selvedge_launcher::CpuCap;
 use tokio::time::{sleep, timeout};
@@ -39,7 +39,7 @@ pub(crate) fn lacks(lab: &Lab, action: Action) -> Option<&'static str> {
     }
 }
 
-/// Returns when the fault has been healed.
+/// Returns when the fault has been healed. If it cannot be injected, records the cause and aborts the run.
 pub(crate) async fn inject(run: &Run, action: Action, hit: Machines, from: Machines, lasts: Duration) {
     if matches!(action, Action::Restart | Action::Upgrade) {
         // Connectors with a leaver's session go first, so that its revocation meets their handover.
@@ -54,7 +54,7 @@ pub(crate) async fn inject(run: &Run, action: Action, hit: Machines, from: Machi
         for machine in order {
             let _alone = run.faulty[machine].lock().await;
             record(run, action, [machine].into(), Machines::new(), restart(&run.lab, machine, action)).await;
-            sleep(RESTART_PAUSE).await;
+            run.aborted.run_until_cancelled(sleep(RESTART_PAUSE)).await;
         }
     } else if let Action::Disaster(kind) = action {
         record(run, action, hit, Machines::new(), Box::pin(disaster::inject(run, kind, lasts))).await;
@@ -76,7 +76,12 @@ pub(crate) async fn inject(run: &Run, action: Action, hit: Machines, from: Machi
             alone.push(run.faulty[*machine].lock().await);
         }
         let all = async {
-            Ok(try_join_all(hit.iter().map(|machine| on_machine(run, action, *machine, lasts))).await?.swap_remove(0))
+            // If it fails on one machine, the others must still be healed.
+            let proofs = join_all(hit.iter().map(|machine| on_machine(run, action, *machine, lasts))).await;
+            proofs
+                .into_iter()
+                .reduce(|first, next| first.and_then(|proof| next.and(Ok(proof))))
+                .context("no machine")?
         };
         record(run, action, hit.clone(), Machines::new(), all).await;
     }
@@ -89,6 +94,9 @@ async fn record(
     from: Machines,
     fault: impl Future<Output = anyhow::Result<String>>,
 ) {
+    if run.aborted.is_cancelled() {
+        return;
+    }
     // A connector's restart is over in less than a second.
     let is_brief = action == Action::Restart && hit.is_subset(&run.lab.deployment.of_kind(Kind::Connector));
     let injected = Injected {
@@ -114,6 +122,9 @@ async fn record(
     };
     let ended = async {
         let proof = fault.await.map_err(|error| format!("{error:#}"));
+        if proof.is_err() {
+            run.aborted.cancel();
+        }
         let injected = &mut run.observed.lock().faults[index];
         (injected.proof, injected.end_ms) = (proof, run.now_ms());
     };
@@ -261,6 +272,17 @@ async fn start(lab: &Lab, machine: usize) -> anyhow::Result<()> {
 
 async fn restart(lab: &Lab, machine: usize, action: Action) -> anyhow::Result<String> {
     let service = &lab.services[machine];
+    let proof = if action == Action::Upgrade {
+        let released = lab.cli.of_program(service.lock().await.released.as_deref());
+        // Different builds can report the same version.
+        format!(
+            "{} was replaced by {}",
+            released.ok(&["--version"]).await?.trim(),
+            lab.cli.ok(&["--version"]).await?.trim()
+        )
+    } else {
+        "the process was restarted".to_owned()
+    };
     {
         let mut service = service.lock().await;
         service.is_wanted = false;
@@ -273,18 +295,15 @@ async fn restart(lab: &Lab, machine: usize, action: Action) -> anyhow::Result<St
         }
     };
     timeout(RESTART_LIMIT, ended).await.context("the process did not stop")?;
-    let mut proof = "the process was restarted".to_owned();
     if action == Action::Upgrade {
-        let released = service.lock().await.released.take();
-        let (old, new) =
-            (lab.cli.of_program(released.as_deref()).ok(&["--version"]).await?, lab.cli.ok(&["--version"]).await?);
-        ensure!(old != new, "both builds are {}", new.trim());
-        proof = format!("{} was replaced by {}", old.trim(), new.trim());
+        service.lock().await.released = None;
     }
     start(lab, machine).await?;
-    if lab.deployment.machines[machine].kind == Kind::Broker {
-        // If it does not, the judges say so.
-        lab.becomes_ready(machine, RESTART_LIMIT).await;
+    let is_ready =
+        lab.deployment.machines[machine].kind != Kind::Broker || lab.becomes_ready(machine, RESTART_LIMIT).await;
+    // After a plain restart, the judges say so.
+    if !is_ready && action == Action::Upgrade {
+        bail!("this build did not become ready:\n{}", service.lock().await.processes[0].last_words());
     }
     Ok(proof)
 }

@@ -1,5 +1,6 @@
 //! One run, from the empty machines to the verdict.
 
+use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -42,6 +43,8 @@ pub(crate) struct Run {
     pub(crate) observed: Mutex<Observed>,
     /// Ends the load.
     pub(crate) stop: CancellationToken,
+    /// Cancelled when a fault cannot be injected. Faults that are in force are healed, and no other begins.
+    pub(crate) aborted: CancellationToken,
     pub(crate) tasks: TaskTracker,
     /// Tells the load to revoke its leavers.
     pub(crate) revoke: tokio::sync::watch::Sender<()>,
@@ -78,8 +81,13 @@ pub(crate) async fn run(job: Job, dir: &Path) -> anyhow::Result<Outcome> {
 }
 
 async fn carry_out(job: &Job, scenario: &Scenario, deployment: Deployment, dir: &Path) -> anyhow::Result<Arc<Run>> {
-    if scenario.needs_released() && job.released.is_none() {
-        bail!("the scenario needs the binary of an earlier build: pass it with `--released`");
+    if scenario.needs_released() {
+        let released = job.released.as_ref();
+        let released =
+            released.context("the scenario needs the binary of an earlier build: pass it with `--released`")?;
+        if is_this_program(released).with_context(|| format!("cannot read `{}`", released.display()))? {
+            bail!("`{}` is this build: pass an earlier one with `--released`", released.display());
+        }
     }
     if let Some(program) = scenario.missing_program() {
         bail!("the scenario needs {program}");
@@ -105,6 +113,7 @@ async fn carry_out(job: &Job, scenario: &Scenario, deployment: Deployment, dir: 
         faulty: lab.services.iter().map(|_| tokio::sync::Mutex::default()).collect(),
         plain: selvedge_proto::http_client::plain().timeout(Duration::from_secs(1)).build()?,
         stop: CancellationToken::new(),
+        aborted: CancellationToken::new(),
         tasks: TaskTracker::new(),
         revoke: tokio::sync::watch::Sender::new(()),
         disables_users: scenario.disable_users,
@@ -117,13 +126,25 @@ async fn carry_out(job: &Job, scenario: &Scenario, deployment: Deployment, dir: 
     run.warm_up().await?;
     let injecting = Box::pin(async {
         run.inject_all(&faults, rng).await;
-        say("waiting for recovery");
-        let recovery = run.until_working(run.now_ms()).await;
-        run.observed.lock().recovery = Some(recovery);
+        if !run.aborted.is_cancelled() {
+            say("waiting for recovery");
+            let recovery = run.until_working(run.now_ms()).await;
+            run.observed.lock().recovery = Some(recovery);
+        }
     });
     transfer::during(&run, injecting).await?;
-    run.wind_down().await?;
+    run.observed.lock().end_ms = run.now_ms();
+    run.stop.cancel();
+    if !run.aborted.is_cancelled() {
+        run.wind_down().await?;
+    }
+    watch::panics(&run).await;
     Ok(run)
+}
+
+fn is_this_program(path: &Path) -> std::io::Result<bool> {
+    let own = "/proc/self/exe";
+    Ok(fs::metadata(path)?.len() == fs::metadata(own)?.len() && fs::read(path)? == fs::read(own)?)
 }
 
 impl Run {
@@ -171,14 +192,17 @@ impl Run {
         let (rng, deployment) = (&Mutex::new(rng), &self.lab.deployment);
         let ended: &Vec<CancellationToken> = &faults.iter().map(|_| CancellationToken::new()).collect();
         let each = faults.iter().enumerate().map(|(nth, fault)| async move {
-            match (fault.at, nth.checked_sub(1)) {
-                (Some(at), _) => sleep(at).await,
-                (None, Some(before)) => {
-                    ended[before].cancelled().await;
-                    sleep(REST).await;
+            let due = async {
+                match (fault.at, nth.checked_sub(1)) {
+                    (Some(at), _) => sleep(at).await,
+                    (None, Some(before)) => {
+                        ended[before].cancelled().await;
+                        sleep(REST).await;
+                    }
+                    (None, None) => {}
                 }
-                (None, None) => {}
-            }
+            };
+            self.aborted.run_until_cancelled(due).await;
             let roles = self.roles(&mut rng.lock());
             let [hit, from] = [&fault.target, &fault.from]
                 .map(|target| target.resolve(deployment, roles).expect("checked with the scenario"));
@@ -215,11 +239,9 @@ impl Run {
         }
     }
 
-    /// Stops the load, and collects what is left of it.
+    /// Waits for the stopped load, and collects what is left of it.
     async fn wind_down(&self) -> anyhow::Result<()> {
         say("comparing broker state, audit logs and delivered records");
-        self.observed.lock().end_ms = self.now_ms();
-        self.stop.cancel();
         self.tasks.close();
         // Every request has a time limit of its own, which is shorter.
         let _ = timeout(2 * WORKING_LIMIT, self.tasks.wait()).await;
@@ -243,7 +265,6 @@ impl Run {
         })
         .await;
         judge::find_brokers(&self.lab.deployment, &mut self.observed.lock());
-        watch::panics(self).await;
         Ok(())
     }
 }

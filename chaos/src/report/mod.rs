@@ -93,12 +93,16 @@ impl Outcome {
             violations.truncate(VIOLATIONS_MAX);
             Judgement { judge: judge.to_owned(), claim: claim.to_owned(), count, violations }
         };
-        let judges = judge::all(deployment, observed, scenario.expect).map(judgement).to_vec();
+        let mut judges = judge::all(deployment, observed, scenario.expect).map(judgement).to_vec();
         let unproven = observed
             .faults
             .iter()
             .filter_map(|it| Some(format!("{}: {}", describe(deployment, it), it.proof.as_ref().err()?)));
         let mut invalid: Vec<String> = unproven.collect();
+        if !invalid.is_empty() {
+            // The run was aborted. The other judges need a healed cluster and its final state.
+            judges.retain(|it| ["revocation", "recovery"].contains(&it.judge.as_str()));
+        }
         let has_crashed = !observed.panics.is_empty() || !observed.exits.is_empty();
         let is_timed = |judge: &str| ["hangs", "bounds"].contains(&judge) || judge == "recovery" && !has_crashed;
         let (timed, certain): (Vec<_>, Vec<_>) =

@@ -1,10 +1,11 @@
 //! `selvedge chaos` as a pipeline runs it.
 
 use std::io::{BufRead as _, BufReader};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use selvedge_e2e::{network, said, text, tool};
+use selvedge_e2e::{binary, network, said, text, tool};
 
 use super::Place;
 
@@ -75,6 +76,37 @@ fn a_scenario_with_ssh_says_what_to_install() {
     let mut command = place.command(&["chaos", "run", "connectors-offline", "--out", text(out.path())]);
     let ran = command.env("SSHD", out.path().join("missing")).output().expect("the binary runs");
     assert!(ran.status.code() == Some(2) && said(&ran).contains("needs OpenSSH"), "{}", said(&ran));
+}
+
+#[test]
+fn an_upgrade_accepts_a_build_of_the_same_version_and_a_fault_that_cannot_be_injected_ends_the_run_with_its_cause() {
+    let (place, out) = (Place::new(), tempfile::tempdir().expect("a directory"));
+    let config = small_deployment(&place, out.path());
+    let upgrade = |released: &Path| {
+        let mut command = place.command(&["chaos", "run", "rolling-upgrade", "--config", text(&config)]);
+        let ran =
+            command.args(["--out", text(out.path()), "--released", text(released)]).output().expect("the binary runs");
+        assert_eq!(ran.status.code(), Some(2), "{}", said(&ran));
+        said(&ran)
+    };
+    let printed = upgrade(binary());
+    assert!(printed.contains("is this build") && !printed.contains("starting the deployment"), "{printed}");
+
+    // Another program with the same version, which it tells only to the first upgrade.
+    let released = out.path().join("released");
+    let script = format!(
+        "#!/bin/sh\nif [ \"$1\" = --version ] && ! mkdir \"$0.asked\"; then echo no version today; exit 3; fi\nexec '{}' \"$@\"\n",
+        text(binary())
+    );
+    std::fs::write(&released, script).expect("a file");
+    std::fs::set_permissions(&released, std::fs::Permissions::from_mode(0o755)).expect("it exists");
+    let printed = upgrade(&released);
+    assert!(printed.contains("upgrade iad-1: ") && printed.contains("no version today"), "{printed}");
+    assert!(!printed.contains("upgrade fra-1: ") && !printed.contains("upgrade sin-1"), "{printed}");
+    assert!(!printed.contains("waiting for recovery"), "{printed}");
+    let report = std::fs::read_to_string(out.path().join("report.json")).expect("a report");
+    assert!(report.contains("was replaced by selvedge"), "{report}");
+    place.is_clean();
 }
 
 #[test]
