@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use selvedge_e2e::{Deployment, binary, fake_clock, released_build, said, tool, wait};
+use selvedge_e2e::{Deployment, binary, fake_clock, released_build, said, text, tool, wait};
 use serde_json::{Value, json};
 
 use crate::rotation::{fingerprint, rotate};
@@ -20,7 +20,7 @@ use crate::rotation::{fingerprint, rotate};
 /// A released build.
 struct Release {
     commit: &'static str,
-    /// An hour after the last write to its cluster, in seconds of Unix time.
+    /// Up to an hour after the last write to its cluster, in seconds of Unix time.
     then_s: i64,
 }
 
@@ -30,9 +30,11 @@ const VERSION_1: Release = Release { commit: "a2e68fc", then_s: 1_798_059_300 };
 const VERSION_2: Release = Release { commit: "3fe4da7", then_s: 1_798_266_900 };
 /// 2026-12-31 09:20.
 const VERSION_3: Release = Release { commit: "d7d5ee2", then_s: 1_798_708_800 };
+/// 2027-01-03 02:30.
+const VERSION_4: Release = Release { commit: "e206132c", then_s: 1_798_943_400 };
 /// The newest version of the rules that this build supports.
 const NEWEST: u64 = 4;
-/// The sealed secrets of versions 2 and 3, by the variables from which their files read them.
+/// The sealed secrets of versions 2 to 4, by the variables from which their files read them.
 const SECRETS: [(&str, &str); 2] =
     [("RECEIVER_TOKEN", "receiver-token-of-the-fixture"), ("OIDC_SECRET", "oidc-secret-of-the-fixture")];
 const BROKERS: [&str; 3] = ["b1", "b2", "b3"];
@@ -193,7 +195,7 @@ fn released_build_3fe4da7_shares_a_cluster_with_this_one_and_takes_it_back() {
 
 fn upgrade_version_2(older: Option<PathBuf>) {
     let mut released = start(&VERSION_2);
-    check_objects(&released, 2, ["1-108", "1-113", "1-118", "1-123", "1-88"]);
+    check_objects(&released, 2, 2, ["1-108", "1-113", "1-118", "1-123", "1-88"]);
     let run = ["connector", "run", "--config", "c1.toml"];
     released.keep("c1", released.command_of(older.as_deref().unwrap_or(binary()), &run));
     wait("the connector", || visits(&released, "ann") == "hello\n");
@@ -250,7 +252,7 @@ fn released_build_d7d5ee2_shares_a_cluster_with_this_one_and_takes_it_back() {
 
 fn upgrade_version_3(older: Option<PathBuf>) {
     let mut released = start(&VERSION_3);
-    check_objects(&released, 3, ["1-112", "1-117", "1-122", "1-127", "1-90"]);
+    check_objects(&released, 3, 2, ["1-112", "1-117", "1-122", "1-127", "1-90"]);
     assert!(released.ok(&["portal", "token", "list"]).contains("1-164"));
     released.ok(&["audit", "verify", "review.json"]);
     // The local group `migration` has a namesake in the files, which a policy permits.
@@ -287,8 +289,93 @@ fn upgrade_version_3(older: Option<PathBuf>) {
     wait("the deny", || visits(&released, "ann").contains("no such name"));
     released.ok(&["delete", "policy", "twins"]);
     wait("the client to connect again", || visits(&released, "ann") == "hello\n");
+    if older.is_some() {
+        connector_is_outdated(&released);
+    }
     rotate_ca(&mut released, older.as_deref());
     released.ok(&["audit", "verify", "review.json"]);
+}
+
+#[test]
+fn a_cluster_of_version_4_opens_completely_and_its_clients_still_connect() {
+    upgrade_version_4(None);
+}
+
+#[test]
+#[ignore = "interop"]
+fn released_build_e206132c_shares_a_cluster_with_this_one_and_takes_it_back() {
+    upgrade_version_4(Some(released_build(VERSION_4.commit)));
+}
+
+fn upgrade_version_4(older: Option<PathBuf>) {
+    let mut released = start(&VERSION_4);
+    // The comparison with `all.yaml` covers the delegation, the channel and the renamed group's policy.
+    check_objects(&released, 4, 6, ["1-113", "1-118", "1-123", "1-128", "1-91"]);
+    check_version_4(&released);
+    let backups = std::fs::read_dir(released.path("b1/backups")).expect("a directory");
+    let backup = backups.map(|entry| entry.expect("an entry").path()).min().expect("a backup");
+    released.ok(&["backup", "verify", text(&backup), "--recovery-key", "recovery.key"]);
+
+    let run = ["connector", "run", "--config", "c1.toml"];
+    released.keep("c1", released.command_of(older.as_deref().unwrap_or(binary()), &run));
+    wait("the connector", || visits(&released, "ann") == "hello\n");
+    assert!(visits(&released, "leo").contains("no such name"));
+    if let Some(older) = &older {
+        connector_is_outdated(&released);
+        // Its CLI keeps everything that it exports and applies again.
+        let cli = |words: &[&str]| {
+            let output = released.command_of(older, words).output().expect("the binary runs");
+            assert!(output.status.success(), "{}", said(&output));
+            output.stdout
+        };
+        let before = released.ok(&["get", "-o", "yaml"]);
+        std::fs::write(released.path("export.yaml"), cli(&["get", "-o", "yaml"])).expect("the file is written");
+        cli(&["apply", "--prune", "-f", "export.yaml"]);
+        assert_eq!(released.ok(&["get", "-o", "yaml"]), before);
+        replace_broker(&mut released, 2, older);
+        serves(&released, [4, NEWEST, NEWEST]);
+    }
+    use_version_2(&released);
+    if let Some(older) = &older {
+        downgrade_and_upgrade(&mut released, older, 4);
+    }
+    check(&released, 45);
+    // A connector of this release follows a rotation without an upgrade.
+    rotate_ca(&mut released, None);
+    check_version_4(&released);
+}
+
+/// Checks the end dates, the groups that invitations made, the phone, the portal token and the review.
+fn check_version_4(released: &Deployment) {
+    let user = |name: &str| released.json(&["user", "list", "--name", name, "--json"])["users"][0].take();
+    assert_eq!(user("lou@local.test")["expires_ms"], 2_216_851_200_000_u64);
+    let max = user("max@local.test");
+    assert_eq!(max["membership_ends"], json!({ "staff": 2_210_198_400_000_u64 }));
+    assert_eq!(max["group_roles"], json!({ "staff": "auditor" }));
+    for (name, verdict) in [("max", "allowed"), ("kim", "denied: policy `not-barred`"), ("lou", "denied: no policy")] {
+        let explained =
+            released.says(&format!("explain --user {name}@local.test --host web.compat.internal --port 9100"));
+        assert!(explained.starts_with(verdict), "{explained}");
+    }
+    let devices = released.json(&["device", "list", "--json"]);
+    let phone = devices["devices"].as_array().expect("a list").iter().find(|device| device["name"] == "ann-phone");
+    assert_eq!(phone.expect("the phone")["phone"]["portal_group"], "partners");
+    assert!(released.ok(&["portal", "token", "list"]).contains("1-192"));
+    released.ok(&["audit", "verify", "review.json"]);
+}
+
+/// Checks what `health` and `update` say about a connector of 0.3.0 or 0.4.0, which both report 0.3.0.
+fn connector_is_outdated(released: &Deployment) {
+    released.wait_until_it_says("health", "these connectors run 0.3.0: `c1`");
+    wait("`update` to list the connector", || {
+        let status = released.json(&["update", "--outdated", "--group", "connectors", "--json"]);
+        let is_outdated = |it: &Value| {
+            it["name"] == "c1"
+                && it["version"] == "0.3.0"
+                && ["manual", "outdated"].iter().any(|state| it["state"] == *state)
+        };
+        status["machines"].as_array().expect("a list").iter().any(is_outdated)
+    });
 }
 
 /// Rotates the CA with the root key that the release wrote. `older` is the build that the connector runs, if not this one.
@@ -327,7 +414,7 @@ fn downgrade_and_upgrade(released: &mut Deployment, older: &Path, version: u64) 
 }
 
 /// Checks every kind of object and row that version 2 stores. `ids` are those of the machines and the workload.
-fn check_objects(released: &Deployment, version: u64, ids: [&str; 5]) {
+fn check_objects(released: &Deployment, version: u64, revision: u64, ids: [&str; 5]) {
     assert_eq!(released.json(&["cluster", "status", "--json"])["version"], version);
     // Version 2 left times of day unquoted, which YAML 1.1 reads as numbers.
     let all = std::fs::read_to_string(released.path("all.yaml")).expect("a file");
@@ -335,10 +422,14 @@ fn check_objects(released: &Deployment, version: u64, ids: [&str; 5]) {
     assert_eq!(released.ok(&["get", "-o", "yaml"]), all);
     // The files would make no new revision only if the broker can open the stored secrets, and finds the same text.
     let diff = ["diff", "-f", "policy", "--json"];
-    assert_eq!(released.json(&diff)["revision"], 2);
+    assert_eq!(released.json(&diff)["revision"], revision);
     for (variable, _) in SECRETS {
         let other = released.command(&diff).env(variable, "other").output().expect("the binary runs");
-        assert_eq!(serde_json::from_slice::<Value>(&other.stdout).expect("JSON")["revision"], 3, "{variable}");
+        assert_eq!(
+            serde_json::from_slice::<Value>(&other.stdout).expect("JSON")["revision"],
+            revision + 1,
+            "{variable}"
+        );
     }
     for (kind, expected) in [
         ("connector", json!({ "id": ids[0], "name": "c1", "group": "near", "revoked": false })),
@@ -348,13 +439,13 @@ fn check_objects(released: &Deployment, version: u64, ids: [&str; 5]) {
         ("workload", json!({ "id": ids[4], "name": "checkout", "addresses": ["10.0.1.10/32", "10.0.2.0/24"] })),
         ("device", json!({ "name": "ann-laptop", "login": "ann@compat.test" })),
         ("request", json!({ "segment": "ledger", "answer": "approved", "in_force": true })),
-        ("revision", json!({ "reason": "first version" })),
     ] {
         let list = released.json(&[kind, "list", "--json"]);
         for (field, value) in expected.as_object().expect("an object") {
             assert_eq!(&list[format!("{kind}s")][0][field], value, "{list}");
         }
     }
+    assert!(released.ok(&["revision", "list"]).contains("first version"));
     assert!(released.ok(&["group", "list"]).contains("helpdesk"));
     assert!(released.ok(&["device", "posture", "ann-laptop"]).contains("os: debian"));
     released.ok(&["policy", "test"]);

@@ -254,6 +254,12 @@ fn released_build_d7d5ee2_has_sessions_that_outlive_their_broker() {
     sessions_of_release("d7d5ee2", true);
 }
 
+#[test]
+#[ignore = "interop"]
+fn released_build_e206132c_has_sessions_that_outlive_their_broker() {
+    sessions_of_release("e206132c", true);
+}
+
 /// Runs a released client, a released connector, and both, with a broker of this build.
 fn sessions_of_release(commit: &str, can_resume: bool) {
     let old = selvedge_e2e::released_build(commit);
