@@ -9,3 +9,4 @@ mod nouns;
 mod records;
 mod reference;
 mod regions;
+mod scripts;
