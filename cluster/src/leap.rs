@@ -1,10 +1,10 @@
 //! A start far ahead of the last entry: after a long outage, or with a wrong clock. The two look the same, so the broker
 //! waits briefly for a time service, then serves, and postpones deletions.
 
-use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use selvedge_proto::state_file;
 use selvedge_types::span;
 
 use crate::clock::Clock;
@@ -42,7 +42,7 @@ impl Leap {
         }
         let path = dir.join(FILE);
         let earlier = Self::read(&path).unwrap_or_else(|error| {
-            tracing::warn!(code = Skew::CODE, %error, path = %path.display(), "cannot read the clock's last leap; postponing deletions for a week");
+            tracing::warn!(code = Skew::CODE, %error, "cannot read the clock's last leap; postponing deletions for a week");
             // The skipped time is unknown, so assume the most.
             let longest = Self { from_ms: 0, to_ms: last_ms.min(clock.wall_ms()) };
             longest.write(&path);
@@ -75,15 +75,15 @@ impl Leap {
         }
     }
 
-    fn read(path: &Path) -> io::Result<Self> {
-        let text = match std::fs::read_to_string(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
-            text => text?,
-        };
-        match text.split_once(' ').map(|(from, to)| (from.parse::<u64>(), to.parse::<u64>())) {
+    fn read(path: &Path) -> Result<Self, state_file::Error> {
+        let parse = |bytes: &[u8]| match String::from_utf8_lossy(bytes)
+            .split_once(' ')
+            .map(|(from, to)| (from.parse(), to.parse()))
+        {
             Some((Ok(from_ms), Ok(to_ms))) if from_ms <= to_ms => Ok(Self { from_ms, to_ms }),
-            _ => Err(io::Error::other("the file is damaged")),
-        }
+            _ => Err("not a period of time"),
+        };
+        Ok(state_file::read(path, state_file::REBUILT, parse)?.unwrap_or_default())
     }
 }
 

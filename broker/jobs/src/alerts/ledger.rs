@@ -3,12 +3,13 @@
 //! If they cannot be stored, they stay in memory: a full disk must neither stop alerts nor repeat them.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use selvedge_cluster::{Cluster, ProposeError};
 use selvedge_domain::command::RecordAlerts;
 use selvedge_domain::rows::OpenAlert;
 use selvedge_domain::{Asker, Body, Id, State};
+use selvedge_proto::state_file;
 
 use super::tracker::{Alert, Alerts, Change, Problem, apply, by_key};
 
@@ -44,10 +45,9 @@ impl Ledger {
 
     /// A ledger in a file, which needs no quorum.
     pub(super) async fn local(path: PathBuf) -> Self {
-        let alerts = read_file(&path).await.unwrap_or_else(|error| {
-            tracing::warn!(%error, path = %path.display(), "cannot read which alerts were sent; they may be repeated");
-            Alerts::new()
-        });
+        let file = path.clone();
+        let read = move || state_file::or_report(state_file::json::<Vec<Alert>>(&file, "alerts may be repeated once"));
+        let alerts = by_key(tokio::task::spawn_blocking(read).await.ok().flatten().unwrap_or_default());
         Self { store: Store::File(path), alerts, is_saved: true }
     }
 
@@ -85,13 +85,6 @@ impl Ledger {
         }
         self.is_saved = true;
         Ok(())
-    }
-}
-
-async fn read_file(path: &Path) -> Result<Alerts, Error> {
-    match tokio::fs::read(path).await {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Alerts::new()),
-        json => Ok(by_key(serde_json::from_slice::<Vec<Alert>>(&json?)?)),
     }
 }
 

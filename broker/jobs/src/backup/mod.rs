@@ -200,11 +200,6 @@ impl Backups {
         PublicKey::load(&self.source.node_dir)?.filter(|key| key.emergency >= last_emergency(state)).ok_or(Error::NoKey)
     }
 
-    #[cfg(test)]
-    fn key(&self, state: &State) -> Option<PublicKey> {
-        self.load_key(state).ok()
-    }
-
     /// A damaged key counts: its backups must fail, not be skipped.
     pub fn has_key(&self, state: &State) -> bool {
         !matches!(self.load_key(state), Err(Error::NoKey))

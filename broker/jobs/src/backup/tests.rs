@@ -89,8 +89,33 @@ fn each_emergency_rotation_withdraws_the_recovery_key() {
     let (_, key) = cluster();
     for serial in [0, NOW_MS] {
         own.set_key(&key.public, &after_emergency(serial)).unwrap();
-        assert_eq!(own.key(&after_emergency(serial)).unwrap().bytes, key.public.bytes);
-        assert_eq!(own.key(&after_emergency(serial + 1)), None);
+        assert_eq!(own.load_key(&after_emergency(serial)).unwrap().bytes, key.public.bytes);
+        assert!(matches!(own.load_key(&after_emergency(serial + 1)), Err(Error::NoKey)));
+    }
+}
+
+#[test]
+fn a_damaged_recovery_key_is_not_a_missing_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join(super::key::PUBLIC_FILE);
+    let state = State::load(Meta::default(), Vec::<RowChange>::new()).unwrap();
+    let mut own = backups("fra");
+    own.source.node_dir = dir.path().to_owned();
+    assert!(!own.has_key(&state));
+
+    let key = super::PublicKey::parse(&"1a2b3c4d5e6fabcd".repeat(4)).unwrap();
+    own.set_key(&key, &state).unwrap();
+    let text = fs::read_to_string(&path).unwrap();
+    assert_eq!(super::PublicKey::parse(&text).unwrap(), key, "earlier builds read it");
+    for intact in [text.clone(), key.to_string()] {
+        fs::write(&path, intact).unwrap();
+        assert_eq!(own.load_key(&state).unwrap(), key);
+    }
+    for index in 0..text.len() {
+        for damaged in [text[..index].to_owned(), format!("{}0{}", &text[..index], &text[index + 1..])] {
+            fs::write(&path, &damaged).unwrap();
+            assert!(matches!(own.load_key(&state), Err(Error::Key(_))) && own.has_key(&state), "{damaged}");
+        }
     }
 }
 

@@ -64,6 +64,10 @@ pub(super) fn examine(config: &Valid<Config>, report: &mut Report) -> Option<Nod
     }
     let home = match Home::load(config) {
         Ok(home) => home,
+        Err(error @ crate::node::Error::Damaged(..)) => {
+            report.error(selvedge_proto::state_file::CODE, "data directory", describe(&error), "see the runbook");
+            return None;
+        }
         Err(error) => {
             let next = "run `selvedge cluster init` or `selvedge cluster join`; an interrupted join continues where \
                         it stopped";

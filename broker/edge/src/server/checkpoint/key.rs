@@ -10,7 +10,7 @@ use prost::Message as _;
 use selvedge_domain::command::PutCheckpointKey;
 use selvedge_domain::{Body, Feature, State};
 use selvedge_proto::control::{Checkpoint, SignedCheckpoint};
-use selvedge_proto::private_file;
+use selvedge_proto::{private_file, state_file};
 use tokio_util::sync::CancellationToken;
 
 use crate::{Edge, Ground};
@@ -26,10 +26,12 @@ impl Key {
     /// Loads the key in a directory. Creates one if it is missing or truncated.
     pub(crate) fn load_or_create(dir: &Path) -> io::Result<Self> {
         let path = dir.join(FILE_NAME);
-        let seed = match std::fs::read(&path) {
-            Ok(seed) if seed.len() == SEED_BYTES => seed,
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {
+        let parse = |bytes: &[u8]| if bytes.len() == SEED_BYTES { Ok(bytes.to_vec()) } else { Err("wrong length") };
+        let seed = match state_file::read(&path, state_file::REBUILT, parse) {
+            Ok(Some(seed)) => seed,
+            Err(error @ state_file::Error::Unreadable { .. }) => return Err(io::Error::other(error)),
+            missing_or_damaged => {
+                state_file::or_report(missing_or_damaged);
                 let mut seed = vec![0; SEED_BYTES];
                 aws_lc_rs::rand::fill(&mut seed).map_err(io::Error::other)?;
                 private_file::replace(&path, &seed)?;

@@ -103,7 +103,12 @@ impl Brokers {
         let mut brokers = Self { writers: Vec::new(), has_failed: false };
         for (one, answer) in answers {
             match answer {
-                Ok(status) if status.enabled => brokers.writers.push((one, status)),
+                Ok(status) if status.enabled => {
+                    if let Some(error) = &status.key_error {
+                        warn(output::clean(&format!("warning: broker `{}`: {error}", status.broker)));
+                    }
+                    brokers.writers.push((one, status));
+                }
                 // Earlier builds do not have the route.
                 Err(error) if !error.is_not_found() => brokers.fail(&one.name(), error),
                 _ => {}
@@ -115,7 +120,7 @@ impl Brokers {
     async fn create(&mut self) -> Vec<BackupFile> {
         let mut files = Vec::new();
         for (client, status) in self.writers.clone() {
-            if status.public_key.is_some() {
+            if has_key(&status) {
                 match client.ask::<BackupFile>("/api/v1/backups/create", &NewBackup {}).await {
                     Ok(file) => files.push(file),
                     Err(error) => self.fail(&status.broker, error),
@@ -146,7 +151,7 @@ impl Brokers {
     }
 
     fn have_key(&self) -> bool {
-        self.writers.iter().any(|(_, status)| status.public_key.is_some())
+        self.writers.iter().any(|(_, status)| has_key(status))
     }
 
     fn show(&self, backups: Vec<BackupFile>) -> anyhow::Result<ExitCode> {
@@ -159,4 +164,9 @@ impl Brokers {
         }
         Ok(if self.has_failed { ExitCode::from(FAILED) } else { ExitCode::SUCCESS })
     }
+}
+
+/// A damaged key counts: its backup must fail, not be skipped.
+fn has_key(status: &BackupStatus) -> bool {
+    status.public_key.is_some() || status.key_error.is_some()
 }

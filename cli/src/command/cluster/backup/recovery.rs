@@ -53,6 +53,10 @@ pub(super) async fn init(args: Init, global: &Global) -> anyhow::Result<ExitCode
             args.rotate || !brokers.has_failed,
             "a broker that did not respond may have a recovery key: try again, or pass `--rotate` to create a new one"
         );
+        ensure!(
+            args.rotate || !brokers.have_key(),
+            "no broker has an intact copy of the recovery key: pass `--rotate`, and keep the old key for earlier backups"
+        );
         let shown = args.recovery_key_out.display();
         let key = RecoveryKey::create(&args.recovery_key_out, &first.fingerprint)
             .with_context(|| format!("cannot create `{shown}`; `--recovery-key-out` names another file"))?;
