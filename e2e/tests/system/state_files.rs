@@ -31,7 +31,7 @@ const DISPENSABLE: [(&str, &str); 11] = [
 ];
 
 /// Files and directories that are left alone, with the reason.
-const UNCHECKED: [(&str, &str); 9] = [
+const UNCHECKED: [(&str, &str); 11] = [
     ("LOCK", "it is only locked"),
     ("ballast", "it only reserves space"),
     ("log", "the Raft log has its own checksums and tests"),
@@ -39,6 +39,8 @@ const UNCHECKED: [(&str, &str); 9] = [
     ("audit-totals", "RocksDB has its own checksums"),
     ("audit", "the journal has its own checksums and tests"),
     ("audit-notes.json", "the journal records its damage as a gap"),
+    ("audit-index", "it is rebuilt from the journal by the search that needs it"),
+    ("snapshots", "they are copies of the state, with their own checksums"),
     ("backups", "they are signed, and only a restore reads them"),
     ("renewals.json", "only a renewal reads it, and reports the damage then"),
 ];
@@ -275,7 +277,8 @@ fn a_gateway_and_an_agent_report_every_damaged_file_and_the_host_stays_closed() 
     wait("the observing host to be open", is_open);
     deployment.ok(&["agent", "mode", "enforce", "--site", "dc"]);
     deployment.ok(&["agent", "confirm", "--site", "dc"]);
-    wait("the host to enforce", || !is_open());
+    let is_confirmed = |table: &str| table.contains("NFQUEUE") && !table.contains("--queue-bypass");
+    wait("the host to enforce", || is_confirmed(&hosts.run("web", "iptables -w -t security -S").1) && !is_open());
     wait("a checkpoint", || deployment.path("web/checkpoint").exists());
     deployment.stop("web");
     assert!(is_open(), "a stopped agent passes everything");
