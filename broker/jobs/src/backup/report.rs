@@ -59,12 +59,8 @@ impl Known {
         };
         if let Some(failure) = &self.failure {
             let next = "correct the cause (runbook SE0140), then run `selvedge backup create`";
-            return problem(
-                FindingKind::BackupFailing,
-                format!("{last}, and the latest attempt failed ({failure})"),
-                next,
-                true,
-            );
+            let message = format!("{last}, and the latest attempt failed ({failure})");
+            return problem(FindingKind::BackupFailing, message, next, true);
         }
         if age_ms.map_or(uptime, Duration::from_millis) > source.settings.interval.saturating_mul(2) {
             return problem(FindingKind::BackupOverdue, last, "run `selvedge backup create`", true);
@@ -73,12 +69,8 @@ impl Known {
             let next = "set `backup.to` in its configuration to S3 or a directory on another machine";
             // An operator who chose the directory may be copying it elsewhere.
             let is_finding = is_settled && source.settings.to.is_none();
-            return problem(
-                FindingKind::BackupLocal,
-                format!("{last}, and backups never leave its disk"),
-                next,
-                is_finding,
-            );
+            let message = format!("{last}, and backups never leave its disk");
+            return problem(FindingKind::BackupLocal, message, next, is_finding);
         }
         Report { summary: format!("{last} ({})", source.storage()), finding: None }
     }

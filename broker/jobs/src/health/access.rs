@@ -64,12 +64,8 @@ fn machines(context: &JobsContext, state: &State, denies: &[String]) -> Vec<Find
             } else {
                 "upgrade the agent, or split the site into smaller sites"
             };
-            findings.push(Finding::new(
-                FindingKind::AgentRulesTooLarge,
-                Subject::Machine { name: &name, id },
-                message,
-                next,
-            ));
+            let subject = Subject::Machine { name: &name, id };
+            findings.push(Finding::new(FindingKind::AgentRulesTooLarge, subject, message, next));
         }
         if let Some(Connector { name, .. }) = state.by_id(id).filter(|_| !denies.is_empty() && !has(DIALLED_ADDRESS)) {
             let when = if is_cautious { "" } else { "from cluster version 3, " };
@@ -78,12 +74,8 @@ fn machines(context: &JobsContext, state: &State, denies: &[String]) -> Vec<Find
                  its host names: {}",
                 some_of(denies, "policies")
             );
-            findings.push(Finding::new(
-                FindingKind::ConnectorTooOld,
-                Subject::Machine { name: &name, id },
-                message,
-                "upgrade the connector",
-            ));
+            let subject = Subject::Machine { name: &name, id };
+            findings.push(Finding::new(FindingKind::ConnectorTooOld, subject, message, "upgrade the connector"));
         }
     }
     findings
@@ -181,12 +173,8 @@ fn ended_by_raising(context: &JobsContext, state: &State) -> Option<Finding> {
         "finalising the upgrade would terminate sessions on broker `{broker}`: {}",
         some_of(&Vec::from_iter(ended), "kinds of session")
     );
-    Some(Finding::new(
-        FindingKind::RaiseEndsSessions,
-        Subject::Broker(&broker),
-        message,
-        "see why with `selvedge policy simulate --raise-version`, and change the policies first",
-    ))
+    let next = "see why with `selvedge policy simulate --raise-version`, and change the policies first";
+    Some(Finding::new(FindingKind::RaiseEndsSessions, Subject::Broker(&broker), message, next))
 }
 
 /// How long an invitation may wait for the mail server before that is a finding.

@@ -22,12 +22,8 @@ pub(crate) fn findings(context: &JobsContext, state: &Applied) -> Vec<Finding> {
             None => return None,
         };
         let name = &rule.spec.name;
-        Some(Finding::new(
-            FindingKind::JoinRuleFailing,
-            Subject::Named(name),
-            format!("join rule `{name}` may refuse valid tokens: {why}"),
-            next,
-        ))
+        let message = format!("join rule `{name}` may refuse valid tokens: {why}");
+        Some(Finding::new(FindingKind::JoinRuleFailing, Subject::Named(name), message, next))
     };
     state.rows().filter_map(finding).collect()
 }

@@ -102,12 +102,8 @@ pub(crate) fn rolled_back(state: &Applied) -> Option<Finding> {
 fn cut_off(context: &JobsContext, broker: &str) -> Option<Finding> {
     (!context.cluster.lease().open()).then(|| {
         let message = format!("broker `{broker}` has lost contact with the cluster and admits no sessions");
-        Finding::new(
-            FindingKind::BrokerCutOff,
-            Subject::Broker(broker),
-            message,
-            "check its network and the other brokers",
-        )
+        let next = "check its network and the other brokers";
+        Finding::new(FindingKind::BrokerCutOff, Subject::Broker(broker), message, next)
     })
 }
 
@@ -156,32 +152,20 @@ fn members(state: &Applied, status: &Status, routing: Option<&Routing>) -> Vec<F
     let mut findings = Vec::new();
     if status.leader.is_none() {
         let next = "make sure that a majority of the voting brokers are running and can reach each other";
-        findings.push(Finding::new(
-            FindingKind::NoLeader,
-            Subject::Cluster,
-            "the cluster has no leader, so it cannot accept changes",
-            next,
-        ));
+        let message = "the cluster has no leader, so it cannot accept changes";
+        findings.push(Finding::new(FindingKind::NoLeader, Subject::Cluster, message, next));
     }
     for broker in state.rows::<Broker>().filter(|broker| !broker.removed) {
         let name = &broker.name;
         let lag = status.members.iter().find(|member| member.node == broker.node).and_then(|member| member.lag_entries);
         if routing.is_some_and(|routing| !routing.alive(broker.node)) {
             let next = format!("start it, or replace it with `selvedge cluster replace {name}`");
-            findings.push(Finding::new(
-                FindingKind::BrokerSilent,
-                Subject::Broker(name),
-                format!("broker `{name}` is not responding"),
-                next,
-            ));
+            let message = format!("broker `{name}` is not responding");
+            findings.push(Finding::new(FindingKind::BrokerSilent, Subject::Broker(name), message, next));
         } else if let Some(lag) = lag.filter(|lag| *lag > LAG_ENTRIES_MAX) {
             let message = format!("broker `{name}` is {lag} log entries behind");
-            findings.push(Finding::new(
-                FindingKind::BrokerLags,
-                Subject::Broker(name),
-                message,
-                "check its disk and its network",
-            ));
+            let next = "check its disk and its network";
+            findings.push(Finding::new(FindingKind::BrokerLags, Subject::Broker(name), message, next));
         }
     }
     findings
@@ -215,12 +199,8 @@ fn portals(context: &JobsContext, state: &Applied) -> Vec<Finding> {
         let is_missed = |row: &&Portal| context.routing.is_some() && !state.is_held(row.id(), row.vouched_epoch);
         for Portal { name, .. } in offline_portals(context, state, group.id()).iter().filter(is_missed) {
             let next = start_or_revoke("portal", name);
-            findings.push(Finding::new(
-                FindingKind::PortalOffline,
-                Subject::Named(name),
-                format!("portal `{name}` of `{group_name}` is offline"),
-                next,
-            ));
+            let message = format!("portal `{name}` of `{group_name}` is offline");
+            findings.push(Finding::new(FindingKind::PortalOffline, Subject::Named(name), message, next));
         }
     }
     findings
@@ -240,12 +220,8 @@ fn agents(context: &JobsContext, state: &Applied) -> Vec<Finding> {
         let (name, up) = (machine.name, machine.up);
         if !up && !machine.held && context.routing.is_some() {
             let next = "start it and check its log; if the host was decommissioned, run `selvedge revoke agent`";
-            findings.push(Finding::new(
-                FindingKind::AgentOffline,
-                Subject::Named(&name),
-                format!("agent `{name}` is offline"),
-                next,
-            ));
+            let message = format!("agent `{name}` is offline");
+            findings.push(Finding::new(FindingKind::AgentOffline, Subject::Named(&name), message, next));
         }
         if !modified.is_empty() {
             let message =
@@ -276,12 +252,8 @@ fn versions(state: &Applied, status: &Status) -> Vec<Finding> {
     if builds.len() > 1 {
         let each = builds.iter().map(|(build, brokers)| format!("{build} ({})", some_of(brokers, "brokers")));
         let message = format!("brokers run different builds: {}", each.collect::<Vec<_>>().join(", "));
-        return vec![Finding::new(
-            FindingKind::BuildsDiffer,
-            Subject::Cluster,
-            message,
-            "install the same build on every broker",
-        )];
+        let next = "install the same build on every broker";
+        return vec![Finding::new(FindingKind::BuildsDiffer, Subject::Cluster, message, next)];
     }
     // Unknown for members that have not reported recently.
     let supported = status.members.iter().map(|member| member.version).min().flatten();

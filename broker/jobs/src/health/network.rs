@@ -39,12 +39,8 @@ pub(crate) fn examine(context: &JobsContext, state: &State) -> (Vec<Finding>, Ve
                 name(),
                 application.spec.name
             );
-            findings.push(Finding::new(
-                FindingKind::PortalTooOld,
-                Subject::Machine { name: &name(), id },
-                message,
-                "upgrade the portal",
-            ));
+            let subject = Subject::Machine { name: &name(), id };
+            findings.push(Finding::new(FindingKind::PortalTooOld, subject, message, "upgrade the portal"));
         }
         if !machine.trouble.is_empty() {
             let message = format!("`{}` reports: {}", name(), machine.trouble);

@@ -100,12 +100,8 @@ fn finding(context: &JobsContext, version: &Version, error: &Error) -> Finding {
     let broker = context.cluster.state().broker(node).map_or_else(|| node.to_string(), |row| row.name);
     let message = format!("broker `{broker}` cannot serve all of release {version}: {error}");
     let next = "fix the cause, or copy the release to that broker's `/srv/selvedge`; it retries within 5 minutes";
-    Finding::new(
-        FindingKind::ReleaseUnavailable,
-        Subject::Release { broker: &broker, version: &version.to_string() },
-        message,
-        next,
-    )
+    let subject = Subject::Release { broker: &broker, version: &version.to_string() };
+    Finding::new(FindingKind::ReleaseUnavailable, subject, message, next)
 }
 
 #[cfg(test)]

@@ -120,13 +120,12 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
                 life_s: Some(life.as_secs()),
                 no_mail,
             };
-            invite("add", body, invitation, global).await
+            invite("add", body, global).await
         }
         Command::Reset { name, no_owner, invitation } => {
             let owner = (invitation.owner || no_owner).then_some(invitation.owner);
             let life_s = Some(invitation.life.as_secs());
-            invite("reset", UserReset { user: name, owner, life_s, no_mail: invitation.no_mail }, invitation, global)
-                .await
+            invite("reset", UserReset { user: name, owner, life_s, no_mail: invitation.no_mail }, global).await
         }
         Command::Groups { mut add, remove, like, which } => {
             if let Some(colleague) = like {
@@ -179,12 +178,7 @@ async fn groups_to_copy(colleague: &str, global: &Global) -> anyhow::Result<Vec<
     Ok(user.groups.clone())
 }
 
-async fn invite(
-    action: &str,
-    body: impl Serialize,
-    invitation: Invitation,
-    global: &Global,
-) -> anyhow::Result<ExitCode> {
+async fn invite(action: &str, body: impl Serialize, global: &Global) -> anyhow::Result<ExitCode> {
     let path = format!("/api/v1/users/{action}");
     let answer: Verbatim<Invited> =
         crate::command::client(global)?.change(Method::POST, &path, &body, Wait::Committed).await?;
