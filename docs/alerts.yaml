@@ -90,6 +90,19 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is overloaded and sheds requests"
           runbook: runbooks/SE0424.md
+      - alert: SelvedgeJobFailing
+        expr: increase(selvedge_job_failures_total[10m]) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "the job {{ $labels.name }} of {{ $labels.instance }} has failed"
+          runbook: runbooks/SE0427.md
+      - alert: SelvedgeJobOverdue
+        expr: selvedge_overdue_jobs > 0
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "a job of {{ $labels.instance }} hangs; `selvedge health` names it"
+          runbook: runbooks/SE0427.md
       - alert: SelvedgeClockOff
         expr: abs(selvedge_cluster_time_skew_seconds) > 5
         for: 1m

@@ -200,6 +200,35 @@ tests:
             exp_annotations:
               summary: "b1:9443 is overloaded and sheds requests"
               runbook: runbooks/SE0424.md
+  - name: SelvedgeJobFailing
+    interval: 1m
+    input_series:
+      - series: 'selvedge_job_failures_total{job="selvedge",instance="b1:9443",name="backups"}'
+        values: 0x5 1x30
+    alert_rule_test:
+      - {alertname: SelvedgeJobFailing, eval_time: 4m, exp_alerts: []}
+      - alertname: SelvedgeJobFailing
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {job: "selvedge", instance: "b1:9443", name: "backups", severity: "ticket"}
+            exp_annotations:
+              summary: "the job backups of b1:9443 has failed"
+              runbook: runbooks/SE0427.md
+      - {alertname: SelvedgeJobFailing, eval_time: 20m, exp_alerts: []}
+  - name: SelvedgeJobOverdue
+    interval: 1m
+    input_series:
+      - series: 'selvedge_overdue_jobs{job="selvedge",instance="b1:9443"}'
+        values: 0x5 1x10
+    alert_rule_test:
+      - {alertname: SelvedgeJobOverdue, eval_time: 4m, exp_alerts: []}
+      - alertname: SelvedgeJobOverdue
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {job: "selvedge", instance: "b1:9443", severity: "ticket"}
+            exp_annotations:
+              summary: "a job of b1:9443 hangs; `selvedge health` names it"
+              runbook: runbooks/SE0427.md
   - name: SelvedgeClockOff
     interval: 15s
     input_series:

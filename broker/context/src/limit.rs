@@ -6,7 +6,6 @@ use std::time::Instant;
 
 use axum::extract::Request;
 use parking_lot::Mutex;
-use prost::Message as _;
 use selvedge_broker_core::overload::{self, Work};
 use selvedge_domain::Id;
 use selvedge_proto::places::prefix;

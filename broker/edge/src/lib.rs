@@ -274,22 +274,19 @@ impl Edge {
     }
 
     /// The jobs that also run on a broker whose edge listener is off.
-    pub fn jobs(self: &Arc<Self>, stop: &CancellationToken) -> [Job; 9] {
-        let state = || (self.clone(), stop.clone());
+    pub fn jobs(self: &Arc<Self>) -> [Job; 9] {
+        let availability = |edge: Arc<Self>| availability::run(edge.routing.clone(), edge.ground.clone());
         [
             Job::restarting("load-probe", self.clone(), Self::probe_load),
             Job::restarting("device-sightings", self.clone(), sightings::record),
-            Job::restarting("broker-exchange", state(), |(edge, stop)| exchange::run(edge, stop)),
-            Job::restarting("connector-availability", state(), |(edge, stop)| {
-                availability::run(edge.routing.clone(), edge.ground.clone(), stop)
-            })
-            .ending_itself(),
-            Job::restarting("broker-list", state(), |(edge, stop)| push::keep_list(edge, stop)),
+            Job::restarting("broker-exchange", self.clone(), exchange::run),
+            Job::restarting("connector-availability", self.clone(), availability),
+            Job::restarting("broker-list", self.clone(), push::keep_list),
             // A restart would forget for how long sessions have been without a lease.
-            Job::vital("session-lease", lease::watch(self.clone(), stop.clone())),
-            Job::restarting("drain", state(), |(edge, stop)| drain::follow(edge, stop)),
-            Job::restarting("stranger-records", state(), |(edge, stop)| strangers::report(edge, stop)).ending_itself(),
-            Job::restarting("denial-records", state(), |(edge, stop)| denials::report(edge, stop)).ending_itself(),
+            Job::vital("session-lease", lease::watch(self.clone())),
+            Job::restarting("drain", self.clone(), drain::follow),
+            Job::restarting("stranger-records", self.clone(), strangers::report),
+            Job::restarting("denial-records", self.clone(), denials::report),
         ]
     }
 

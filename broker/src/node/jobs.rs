@@ -13,7 +13,7 @@ use selvedge_proto::jobs::{Job, Jobs};
 use tokio_util::sync::CancellationToken;
 
 use super::skew;
-use crate::audit::{copies, retention};
+use crate::audit::{Exporter, copies, retention};
 use crate::config::Valid;
 use crate::routing::Routing;
 use crate::secrets;
@@ -81,41 +81,35 @@ fn table(
 ) -> Vec<(&'static [Need], Job)> {
     const WEB: Need = Role(BrokerRole::Web);
     let is_test = matches!(config.preset, Preset::Test | Preset::TestSlow);
-    let sign_in_interval = if is_test { TEST_CHECK_INTERVAL } else { login::CHECK_INTERVAL };
+    let interval = if is_test { TEST_CHECK_INTERVAL } else { login::CHECK_INTERVAL };
     let jobs = || context.jobs.clone();
-    let all = || (context.clone(), config.clone(), stop.clone());
+    let name = &config.name;
 
-    let alerts = Job::restarting("alerts", all(), move |(it, config, _)| {
-        alerts::watch(it.jobs.clone(), config.node_dir(), is_test)
-    });
-    let clock =
-        Job::restarting("clock-skew", all(), |(it, config, _)| skew::watch(it.cluster.clone(), config.name.clone()));
-    let keys = Job::restarting("secret-keys", all(), |(it, _, stop)| {
-        secrets::keep(it.secrets.clone(), it.cluster.clone(), stop)
-    });
-    let mail = Job::restarting("notifications", all(), |(it, _, stop)| notify::run(it.jobs.clone(), stop));
-    let overload =
-        Job::restarting("overload-records", all(), |(it, _, stop)| web::record_overload(it.jobs.clone(), stop));
-    let own_update = Job::restarting("own-update", all(), |(it, config, _)| {
-        web::update_broker(it.jobs.clone(), config.data_dir.clone())
-    });
-    let sign_ins = Job::restarting("sign-in-revalidation", all(), move |(it, _, stop)| {
-        login::recheck(it.identity.clone(), sign_in_interval, stop)
-    });
+    let state = (jobs(), config.node_dir());
+    let alerts = Job::restarting("alerts", state, move |(jobs, dir)| alerts::watch(jobs, dir, is_test));
+    let state = (context.cluster.clone(), name.clone());
+    let clock = Job::restarting("clock-skew", state, |(cluster, name)| skew::watch(cluster, name));
+    let keys = Job::restarting("secret-keys", jobs(), |it| secrets::keep(it.secrets.clone(), it.cluster.clone()));
+    let mail = Job::restarting("notifications", (jobs(), stop.clone()), |(jobs, stop)| notify::run(jobs, stop));
+    let state = (jobs(), stop.clone());
+    let overload = Job::restarting("overload-records", state, |(jobs, stop)| web::record_overload(jobs, stop));
+    let state = (jobs(), config.data_dir.clone());
+    let own_update = Job::restarting("own-update", state, |(jobs, dir)| web::update_broker(jobs, dir));
+    let state = (context.identity.clone(), stop.clone());
+    let sign_ins = Job::restarting("sign-in-revalidation", state, move |(it, stop)| login::recheck(it, interval, stop));
     let rollout_backup = Job::restarting("rollout-backup", jobs(), updates::back_up_on_request);
 
-    let backlog = Job::restarting("audit-backlog", all(), |(it, _, stop)| it.audit.clone().catch_up(stop));
-    let copies = Job::restarting("audit-copies", all(), move |(it, _, stop)| {
-        copies::run(it.cluster.clone(), it.audit.clone(), routing.clone(), stop)
+    let state = (context.audit.clone(), stop.clone());
+    let backlog = Job::restarting("audit-backlog", state, |(log, stop)| log.catch_up(stop));
+    let copies = Job::restarting("audit-copies", (jobs(), routing, stop.clone()), |(it, routing, stop)| {
+        copies::run(it.cluster.clone(), it.audit.clone(), routing, stop)
     });
-    let lost = Job::restarting("lost-brokers", all(), |(it, _, stop)| it.exporter.clone().run_for_others(stop));
-    let receivers = Job::restarting("audit-receivers", all(), |(it, _, stop)| it.exporter.clone().run(stop));
-    let retention = Job::restarting("audit-retention", all(), |(it, _, stop)| {
-        retention::run(it.cluster.clone(), it.audit.clone(), stop)
-    });
-    let totals = Job::restarting("audit-totals", all(), |(it, config, stop)| {
-        it.totals.clone().run(it.cluster.clone(), config.name.clone(), stop)
-    });
+    let state = (context.exporter.clone(), stop.clone());
+    let receivers = Job::restarting("audit-receivers", state, |(exporter, stop)| exporter.run(stop));
+    let retention =
+        Job::restarting("audit-retention", jobs(), |it| retention::run(it.cluster.clone(), it.audit.clone()));
+    let state = (context.totals.clone(), context.cluster.clone(), name.clone());
+    let totals = Job::restarting("audit-totals", state, |(totals, cluster, name)| totals.run(cluster, name));
 
     vec![
         (&[], alerts),
@@ -123,13 +117,13 @@ fn table(
         (&[], clock),
         (&[], copies.ending_itself()),
         (&[], keys),
-        (&[], lost),
         (&[], mail.on(background::handle()).ending_itself()),
         (&[], overload.ending_itself()),
         (&[], own_update),
         (&[], receivers),
         (&[], retention),
         (&[], totals.overdue_after(BULK_ROUND_MAX)),
+        (&[], Job::restarting("lost-brokers", context.exporter.clone(), Exporter::run_for_others)),
         (&[], Job::restarting("availability-metric", jobs(), alerts::measure_availability)),
         (&[], Job::restarting("ca-expiry", jobs(), ca::measure_expiry)),
         (&[Issuer, Lease], Job::restarting("ca-rotation", jobs(), ca::drive)),

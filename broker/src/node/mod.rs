@@ -352,12 +352,12 @@ impl Broker {
             public_url: config.login_url(),
         });
         hook.set(edge.clone());
-        for job in edge.jobs(&stop) {
+        for job in edge.jobs() {
             runner.start(job);
         }
         if home.roles.contains(&BrokerRole::Edge) {
-            let state = (edge.clone(), config.node_dir(), stop.clone());
-            runner.start(Job::restarting("checkpoints", state, |(edge, dir, stop)| edge.enable_checkpoints(dir, stop)));
+            let state = (edge.clone(), config.node_dir());
+            runner.start(Job::restarting("checkpoints", state, |(edge, dir)| edge.enable_checkpoints(dir)));
             let (edge, stop) = (edge.clone(), stop.clone());
             let serve = async move { edge.serve(listeners.edge, stop).await };
             runner.start(Job::vital("edge-listener", serve).ending_itself());

@@ -1,5 +1,6 @@
 //! Whole brokers in one process, on clocks that the tests control.
 
+mod jobs;
 mod rotation;
 
 use std::net::{SocketAddr, TcpListener};

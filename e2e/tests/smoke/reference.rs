@@ -11,7 +11,7 @@ use serde_yaml_ng::Value;
 /// Crates whose metrics a broker exports. Those of the other roles are documented with their configuration.
 const EXPORTING: [&str; 4] = ["proto/src", "storage", "cluster", "broker"];
 /// Valid endings of metric names.
-const SUFFIXES: [&str; 24] = [
+const SUFFIXES: [&str; 25] = [
     "_bytes",
     "_commands",
     "_connections",
@@ -22,6 +22,7 @@ const SUFFIXES: [&str; 24] = [
     "_hops",
     "_idle",
     "_index",
+    "_jobs",
     "_leader",
     "_limit",
     "_milliseconds",
@@ -56,9 +57,8 @@ fn every_error_code_has_a_runbook_and_every_runbook_is_referenced() {
         "storage",
         "cluster",
         "broker",
-        "link",
+        "lib",
         "connector",
-        "session",
         "client",
         "gateway",
         "portal",

@@ -28,6 +28,7 @@ mod github;
 mod handover;
 mod installation;
 mod invitations;
+mod jobs;
 mod joining;
 mod journal;
 mod kafka;

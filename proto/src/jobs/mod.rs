@@ -31,7 +31,7 @@ pub const CODE: &str = "SE0427";
 const PANIC_VARIABLE: &str = "SELVEDGE_PANIC_IN_JOB";
 
 const FAILURES_TOTAL: &str = "selvedge_job_failures_total";
-const OVERDUE: &str = "selvedge_job_overdue";
+const OVERDUE: &str = "selvedge_overdue_jobs";
 
 /// The pause before a restart doubles between these.
 const RESTART_MIN: Duration = Duration::from_secs(1);

@@ -10,7 +10,6 @@ use selvedge_domain::rows::{Broker, Receiver};
 use selvedge_proto::jobs::{self, Job};
 use selvedge_storage::audit::StreamId;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{Delivery, Error, Exporter, Gap, cursor};
@@ -35,17 +34,14 @@ pub struct Orphans {
 }
 
 impl Exporter {
-    /// Delivers for lost brokers until `stop`.
-    pub async fn run_for_others(self: Arc<Self>, stop: CancellationToken) {
+    /// Delivers for lost brokers.
+    pub async fn run_for_others(self: Arc<Self>) {
         let Some(orphans) = &self.orphans else { return };
         let mut heard: BTreeMap<u64, Instant> = BTreeMap::new();
         let mut busy: BTreeMap<u64, AbortOnDropHandle<()>> = BTreeMap::new();
         let mut tick = tokio::time::interval(INTERVAL.min(orphans.lost_after));
         loop {
-            tokio::select! {
-                () = stop.cancelled() => return,
-                _ = tick.tick() => {}
-            }
+            tick.tick().await;
             jobs::next_round_in(INTERVAL);
             let state = self.cluster.state();
             let receivers: Vec<Receiver> = state.rows().collect();

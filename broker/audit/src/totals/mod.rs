@@ -20,7 +20,6 @@ use selvedge_cluster::Cluster;
 use selvedge_proto::jobs;
 use selvedge_storage::Error;
 use selvedge_storage::audit::{Reader, StreamId, streams};
-use tokio_util::sync::CancellationToken;
 
 use crate::Log;
 pub use counts::Counts;
@@ -62,7 +61,7 @@ impl Totals {
     }
 
     /// Counts records as they are written, and notes incidents.
-    pub async fn run(self: Arc<Self>, cluster: Cluster, name: String, stop: CancellationToken) {
+    pub async fn run(self: Arc<Self>, cluster: Cluster, name: String) {
         let mut outages = outages::Outages::default();
         let mut marks = Vec::new();
         if self.log.journal().ends().keys().any(|stream| *stream != self.log.stream()) {
@@ -90,7 +89,7 @@ impl Totals {
                 }
             }
         };
-        stop.run_until_cancelled(futures::future::join(count, expire)).await;
+        futures::future::join(count, expire).await;
     }
 
     /// Counts what is new, and returns the totals and whether they are up to date. Blocks.

@@ -8,7 +8,6 @@ use selvedge_domain::command::{Body, PutSealingKey, Reseal, ResealSecrets, Share
 use selvedge_domain::rows::{Broker, KeyShare, PhoneAccess, Secret, SecretKey, SecretScope};
 use selvedge_domain::{Asker, State};
 use selvedge_proto::jobs;
-use tokio_util::sync::CancellationToken;
 
 use super::{Error, Field, KEYS_MISSING, Secrets};
 use crate::phones;
@@ -22,20 +21,17 @@ const LOOKS_PER_RANK: u32 = 4;
 /// Maximum number of secrets resealed by one command.
 const RESEAL_MAX: usize = 16;
 
-/// Proposes whatever is missing, until `stop`.
-pub async fn keep(secrets: Arc<Secrets>, cluster: Cluster, stop: CancellationToken) {
+/// Proposes whatever is missing.
+pub async fn keep(secrets: Arc<Secrets>, cluster: Cluster) {
     let mut waited = 0;
     loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = jobs::pause(LOOK_INTERVAL) => {}
-        }
+        jobs::pause(LOOK_INTERVAL).await;
         let state = cluster.state();
         metrics::gauge!(KEYS_MISSING).set(secrets.missing(&state) as f64);
         let mut own = secrets.own_part(&state);
         if own.is_some() {
             // Publishing a key withdraws this broker's shares, so an outdated state must not cause it.
-            let Some(Ok(newest)) = stop.run_until_cancelled(cluster.linearizable(FRESH_WAIT)).await else { continue };
+            let Ok(newest) = cluster.linearizable(FRESH_WAIT).await else { continue };
             own = secrets.own_part(&newest);
         }
         let body = match own.or_else(|| secrets.shared_part(&state)) {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use selvedge_broker_core::routing::{Routing, availability};
 use selvedge_domain::command::{AvailabilityChanges, Body};
-use tokio_util::sync::CancellationToken;
+use selvedge_proto::jobs;
 
 use crate::Ground;
 
@@ -13,14 +13,13 @@ use crate::Ground;
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// Proposes availability changes until `stop`.
-pub(crate) async fn run(routing: Arc<Routing>, ground: Arc<dyn Ground>, stop: CancellationToken) {
+/// Proposes availability changes.
+pub(crate) async fn run(routing: Arc<Routing>, ground: Arc<dyn Ground>) {
     let begun = Instant::now();
     loop {
         tokio::select! {
-            () = stop.cancelled() => return,
             () = routing.changed() => {}
-            () = tokio::time::sleep(LOOK_INTERVAL) => {}
+            () = jobs::pause(LOOK_INTERVAL) => {}
         }
         let changes = routing.transitions(&ground.state(), begun.elapsed() >= availability::SETTLE, Instant::now());
         if changes.is_empty() {

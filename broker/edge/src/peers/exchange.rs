@@ -11,7 +11,6 @@ use selvedge_proto::identity::Kind;
 use selvedge_proto::jobs;
 use selvedge_proto::relay::SoftState;
 use tokio::task::JoinSet;
-use tokio_util::sync::CancellationToken;
 
 use crate::registry::ends::MachineVersion;
 use crate::{Edge, metrics, pings};
@@ -36,17 +35,14 @@ impl Edge {
     }
 }
 
-/// Exchanges with all other brokers until `stop`.
-pub(crate) async fn run(edge: Arc<Edge>, stop: CancellationToken) {
+/// Exchanges with all other brokers.
+pub(crate) async fn run(edge: Arc<Edge>) {
     let mut ticks = tokio::time::interval(EXCHANGE_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut machines = BTreeMap::new();
     let mut calls = JoinSet::new();
     loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            _ = ticks.tick() => {}
-        }
+        ticks.tick().await;
         jobs::next_round_in(EXCHANGE_INTERVAL);
         edge.say_own();
         let rest = pings::rest(Kind::Client, edge.ends.len(), edge.limits().pings_per_second);

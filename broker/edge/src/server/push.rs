@@ -13,7 +13,6 @@ use selvedge_proto::broker_list;
 use selvedge_proto::control::from_broker::Message as Out;
 use selvedge_proto::control::{Broker, BrokerList, Brokers, KnockKeys, LoginStatus};
 use selvedge_proto::identity::{Kind, Phase};
-use tokio_util::sync::CancellationToken;
 
 use super::knock;
 use crate::registry::ends::End;
@@ -69,9 +68,9 @@ impl Edge {
     }
 }
 
-/// Signs a new list whenever the brokers or the signing authority change, until `stop`. Without an issuer, this broker
+/// Signs a new list whenever the brokers or the signing authority change. Without an issuer, this broker
 /// gets its list from others.
-pub(crate) async fn keep_list(edge: Arc<Edge>, stop: CancellationToken) {
+pub(crate) async fn keep_list(edge: Arc<Edge>) {
     let Some(issuer) = edge.issuer.clone() else { return };
     let mut states = edge.ground.subscribe();
     let mut last_ms = 0;
@@ -106,7 +105,6 @@ pub(crate) async fn keep_list(edge: Arc<Edge>, stop: CancellationToken) {
         // Release the state now: whoever holds an old one has to free everything that has changed since.
         drop(state);
         tokio::select! {
-            () = stop.cancelled() => return,
             _ = refresh.tick() => signed = None,
             Ok(()) = authorities.changed() => {}
             changed = states.changed() => {

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use selvedge_broker_audit::{Record, Strangers};
+use selvedge_proto::jobs;
 use selvedge_proto::places::prefix;
-use tokio_util::sync::CancellationToken;
 
 use crate::{Edge, metrics};
 
@@ -44,13 +44,10 @@ impl Counted {
     }
 }
 
-/// Writes the records until `stop`.
-pub(crate) async fn report(edge: Arc<Edge>, stop: CancellationToken) {
+/// Writes the records.
+pub(crate) async fn report(edge: Arc<Edge>) {
     loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(STRANGERS_INTERVAL) => {}
-        }
+        jobs::pause(STRANGERS_INTERVAL).await;
         for ((prefix, reason), count) in edge.strangers.take() {
             let record = Record::Strangers(Strangers { prefix, reason: reason.into(), count });
             edge.audit.note(&record);

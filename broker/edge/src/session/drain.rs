@@ -13,7 +13,7 @@ use selvedge_proto::control::GoAway;
 use selvedge_proto::control::from_broker::Message as Out;
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::Kind;
-use tokio_util::sync::CancellationToken;
+use selvedge_proto::jobs;
 
 use crate::Edge;
 use crate::registry::ends::End;
@@ -159,8 +159,8 @@ fn tell(end: &End) {
     end.send(Out::GoAway(GoAway { reason: DRAINING.into() }));
 }
 
-/// Follows this broker's drain in the log, until `stop`.
-pub(crate) async fn follow(edge: Arc<Edge>, stop: CancellationToken) {
+/// Follows this broker's drain in the log.
+pub(crate) async fn follow(edge: Arc<Edge>) {
     let mut drains = false;
     loop {
         edge.follow_journal();
@@ -180,9 +180,6 @@ pub(crate) async fn follow(edge: Arc<Edge>, stop: CancellationToken) {
             }
             None => {}
         }
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(LOOK_INTERVAL) => {}
-        }
+        jobs::pause(LOOK_INTERVAL).await;
     }
 }

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use selvedge_domain::limits::{HOLD_MS_DEFAULT, LEASE_MS_DEFAULT};
 use selvedge_proto::frame::SessionCode;
+use selvedge_proto::jobs;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use crate::Edge;
 use crate::registry::sessions::Session;
@@ -39,15 +39,14 @@ pub(crate) fn is_steady(edge: &Edge, at: std::time::Instant) -> bool {
         && !selvedge_cluster::planted::is("dead-paths-hang")
 }
 
-/// Watches the lease until `stop`.
-pub(crate) async fn watch(edge: Arc<Edge>, stop: CancellationToken) {
+/// Watches the lease.
+pub(crate) async fn watch(edge: Arc<Edge>) {
     let mut renewed = edge.ground.lease_renewed();
     let mut closed_since: Option<Instant> = None;
     let mut was_ending = false;
     loop {
         tokio::select! {
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(LOOK_INTERVAL) => {}
+            () = jobs::pause(LOOK_INTERVAL) => {}
             Ok(()) = renewed.changed() => {}
         }
         if left_percent(&edge) < 55 {

@@ -296,7 +296,7 @@ pub(super) async fn start_broker() -> TestBroker {
     let at = listener.address();
     let stop = CancellationToken::new();
     let jobs = selvedge_proto::jobs::Jobs::of_service(&stop);
-    edge.jobs(&stop).into_iter().for_each(|job| drop(jobs.start(job)));
+    edge.jobs().into_iter().for_each(|job| drop(jobs.start(job)));
     let (serving, stopped) = (edge.clone(), stop.clone());
     tokio::spawn(async move { serving.serve(listener, stopped).await });
     TestBroker { ground, issuer, edge, at, owner, directory, user, client, connector, stop, dir }

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use selvedge_broker_audit::{Denials, Record};
 use selvedge_domain::policy::Principal;
-use tokio_util::sync::CancellationToken;
 
 use crate::Edge;
 
@@ -74,14 +73,11 @@ impl Recent {
     }
 }
 
-/// Writes the shared records until `stop`.
-pub(crate) async fn report(edge: Arc<Edge>, stop: CancellationToken) {
+/// Writes the shared records.
+pub(crate) async fn report(edge: Arc<Edge>) {
     let mut tick = tokio::time::interval(INTERVAL / 6);
     loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            _ = tick.tick() => {}
-        }
+        tick.tick().await;
         for more in edge.denials.over(Instant::now()) {
             edge.audit.note(&Record::SessionDenials(Box::new(more)));
         }

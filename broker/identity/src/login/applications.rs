@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use askama::Template;
 use axum::http::HeaderMap;
-use futures::StreamExt as _;
 use selvedge_broker_context::Problem;
 use selvedge_broker_context::route::Source;
 use selvedge_broker_core::overload::Work;

@@ -9,6 +9,7 @@ mod builds;
 pub mod certificate;
 pub mod delegation;
 mod identities;
+mod jobs;
 pub mod join_rules;
 pub mod machines;
 mod network;

@@ -67,6 +67,8 @@ pub(crate) fn findings(context: &JobsContext) -> Vec<Finding> {
     let outlook = context.audit.outlook(&state).ok().flatten();
     let is_news = |outlook: &Outlook| outlook.consequence != Consequence::FillsDisk || !outlook.within.is_zero();
     findings.extend(outlook.filter(is_news).map(|outlook| filling(outlook, broker)));
+    let jobs = context.cluster.jobs().statuses();
+    findings.extend(jobs.into_iter().filter_map(|job| super::jobs::finding(job, broker)));
     findings.extend(context.shed.lock().finding(broker));
     if let Some(stuck) = context.workers.stuck_for() {
         let stuck_ms = stuck.as_secs() * 1_000;

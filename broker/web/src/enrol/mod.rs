@@ -21,7 +21,6 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::post;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use prost::Message as _;
 use selvedge_api::enrolment::{KeyKind as Asked, Site};
 use selvedge_broker_context::auth::{self, Need};
 use selvedge_broker_context::bearer::EnrolSecret;

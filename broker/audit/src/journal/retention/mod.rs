@@ -14,7 +14,6 @@ use selvedge_storage::Error;
 use selvedge_storage::audit::{Journal, QUOTA_BYTES, Stored, StreamId, segment_starts, streams};
 use selvedge_storage::room::Usage;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use super::{ExportGap, Log, Record, metrics};
 use crate::export::cursor;
@@ -89,11 +88,10 @@ impl Log {
     }
 }
 
-/// Deletes whole segments until `stop`.
-pub async fn run(cluster: Cluster, log: Log, stop: CancellationToken) {
+/// Deletes whole segments.
+pub async fn run(cluster: Cluster, log: Log) {
     // Indexing can take minutes, in which the journal must not run full.
-    let both = futures::future::join(keep_room(&log, &cluster), keep_tidy(&log, &cluster));
-    stop.run_until_cancelled(both).await;
+    futures::future::join(keep_room(&log, &cluster), keep_tidy(&log, &cluster)).await;
 }
 
 async fn keep_room(log: &Log, cluster: &Cluster) {

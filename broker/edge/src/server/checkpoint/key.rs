@@ -11,7 +11,6 @@ use selvedge_domain::command::PutCheckpointKey;
 use selvedge_domain::{Body, Feature, State};
 use selvedge_proto::control::{Checkpoint, SignedCheckpoint};
 use selvedge_proto::{private_file, state_file};
-use tokio_util::sync::CancellationToken;
 
 use crate::{Edge, Ground};
 
@@ -82,7 +81,7 @@ pub(super) fn verify(state: &State, signed: &SignedCheckpoint) -> Option<Checkpo
 
 impl Edge {
     /// Loads or creates the checkpoint key in `dir`, publishes it once the cluster version allows, and signs with it.
-    pub async fn enable_checkpoints(self: Arc<Self>, dir: PathBuf, stop: CancellationToken) {
+    pub async fn enable_checkpoints(self: Arc<Self>, dir: PathBuf) {
         let loaded = tokio::task::spawn_blocking(move || Key::load_or_create(&dir)).await;
         let key = match loaded.unwrap_or_else(|error| Err(io::Error::other(error))) {
             Ok(key) => key,
@@ -91,7 +90,7 @@ impl Edge {
                 return;
             }
         };
-        stop.run_until_cancelled(self.sign_checkpoints(&key)).await;
+        self.sign_checkpoints(&key).await;
     }
 
     async fn sign_checkpoints(&self, key: &Key) {
