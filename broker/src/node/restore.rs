@@ -14,6 +14,7 @@ use selvedge_domain::State;
 use selvedge_domain::command::PutBroker;
 use selvedge_domain::decide::{BeginEpoch, Beyond};
 use selvedge_domain::rows::{BrokerRole, Ca, KeyShare, SecretKey};
+use selvedge_proto::cause::describe;
 use selvedge_proto::tls::{self, Identity};
 use selvedge_proto::{identity, state_file};
 use selvedge_storage::DataDir;
@@ -244,11 +245,15 @@ fn check_authority(issuer: &Issuer, ca: Option<&Ca>, own: Option<&SealingKey>) -
 /// The sealing key of the earlier broker that had most of the cluster's keys; without one, secrets must be entered
 /// again.
 fn sealing_key(config: &Valid, options: &Options, survivors: &[Survivor], state: &State) -> Option<SealingKey> {
+    let load = |dir: &Path, seal: &Seal| {
+        let loaded = SealingKey::load(dir, seal);
+        loaded.inspect_err(|error| tracing::error!(error = describe(error), "ignoring a sealing key")).ok().flatten()
+    };
     if let From::Backup(backup) = &options.from {
-        return SealingKey::load(&backup.dir, &backup.seal()).ok().flatten();
+        return load(&backup.dir, &backup.seal());
     }
     let paths = options.issuer.iter().chain(survivors.iter().map(|survivor| &survivor.path));
-    let found = paths.filter_map(|path| SealingKey::load(&path.join("node"), &seal_of(config, path)).ok().flatten());
+    let found = paths.filter_map(|path| load(&path.join("node"), &seal_of(config, path)));
     let opens = |own: &SealingKey| {
         let is_own = |share: &KeyShare| share.sealing_key == own.public();
         state.rows::<SecretKey>().filter(|key| key.shares.iter().any(is_own)).count()

@@ -87,7 +87,7 @@ pub async fn whoami(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
         output::json(&json!({ "administrator": admin, "client": client }))?;
         return Ok(ExitCode::SUCCESS);
     }
-    admin.iter().try_for_each(|admin| output::details(admin))?;
+    admin.iter().try_for_each(output::details)?;
     if let Some(status) = client {
         output::line(output::clean(&format!(
             "client   {}",

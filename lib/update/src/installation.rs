@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use selvedge_proto::text_file;
+use selvedge_proto::{state_file, text_file};
 use serde::Deserialize;
 
 use crate::status::Results;
@@ -151,7 +151,7 @@ impl Installation {
 
     /// The installer's recent attempts, newest first.
     pub(crate) fn results(&self) -> Vec<Progress> {
-        let read = |path: &str| serde_json::from_slice::<Results>(&std::fs::read(self.root.join(path)).ok()?).ok();
+        let read = |path: &str| state_file::or_report(state_file::json(&self.root.join(path), state_file::REBUILT));
         let Some(Results { latest, earlier }) = RESULTS.into_iter().find_map(read) else { return Vec::new() };
         std::iter::once(latest).chain(earlier).collect()
     }

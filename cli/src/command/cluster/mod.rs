@@ -252,7 +252,7 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
         | Command::Release(_)
         | Command::Readmit(_)
         | Command::SetTime(_)
-        | Command::Status { .. } => Ok(ExitCode::SUCCESS),
+        | Command::Status => Ok(ExitCode::SUCCESS),
         #[cfg(feature = "broker")]
         Command::Init(_)
         | Command::Join(_)

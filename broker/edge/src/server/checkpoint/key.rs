@@ -81,16 +81,12 @@ pub(super) fn verify(state: &State, signed: &SignedCheckpoint) -> Option<Checkpo
 
 impl Edge {
     /// Loads or creates the checkpoint key in `dir`, publishes it once the cluster version allows, and signs with it.
-    pub async fn enable_checkpoints(self: Arc<Self>, dir: PathBuf) {
-        let loaded = tokio::task::spawn_blocking(move || Key::load_or_create(&dir)).await;
-        let key = match loaded.unwrap_or_else(|error| Err(io::Error::other(error))) {
-            Ok(key) => key,
-            Err(error) => {
-                tracing::error!(%error, file = FILE_NAME, "cannot sign checkpoints, so a rollback may go undetected");
-                return;
-            }
-        };
+    ///
+    /// **Errors** if there is no key, so that a rollback may go undetected.
+    pub async fn enable_checkpoints(self: Arc<Self>, dir: PathBuf) -> io::Result<()> {
+        let key = tokio::task::spawn_blocking(move || Key::load_or_create(&dir)).await??;
         self.sign_checkpoints(&key).await;
+        Ok(())
     }
 
     async fn sign_checkpoints(&self, key: &Key) {
