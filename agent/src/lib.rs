@@ -148,7 +148,7 @@ pub async fn run(service: Service) -> Result<(), Error> {
     let mut uplink = Uplink { links, guard: guard.clone(), inventory, unsent: stored.take_unsent(), failures: 0 };
     let agent = Agent { filter, stored: stored.clone(), rules, rules_authority: 0, end: end.clone() };
     let stop = CancellationToken::new();
-    let agent = tokio::spawn(agent.serve(inbox, stop.clone()));
+    let agent = selvedge_proto::spawn(agent.serve(inbox, stop.clone()));
     let reporting = async {
         loop {
             uplink.send_due().await;

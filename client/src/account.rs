@@ -129,7 +129,7 @@ impl Account {
         let (account, attempt) = (self.clone(), CancellationToken::new());
         std::mem::replace(&mut *self.attempt.lock(), attempt.clone()).cancel();
         let (urls, mut url) = mpsc::channel(1);
-        tokio::spawn(attempt.run_until_cancelled_owned(async move {
+        selvedge_proto::spawn(attempt.run_until_cancelled_owned(async move {
             let _turn = account.turn.lock().await;
             *account.failure.lock() = None;
             let prompt = |prompt: Prompt<'_>| {

@@ -229,7 +229,7 @@ impl<R: Fn(Report) + Sync> Served<'_, R> {
         let session = (!tunnel.is_direct()).then(|| tunnel.session());
         let (sender, connection) =
             client::Builder::new().preserve_header_case(true).handshake(TokioIo::new(tunnel)).await?;
-        tokio::spawn(async move {
+        selvedge_proto::spawn(async move {
             match connection.without_shutdown().await {
                 Ok(parts) => parts.io.into_inner().close().await,
                 Err(error) => debug!(%error, "connection to an application failed"),

@@ -77,7 +77,7 @@ pub async fn connect(
     let reporting = shared.clone();
     let serve = move |stream: TcpStream, place| {
         let shared = shared.clone();
-        tokio::spawn(async move {
+        selvedge_proto::spawn(async move {
             let (client, host, report) = &*shared;
             match open_accepted(client, &stream, host, port).await {
                 Ok(tunnel) => carry(client, stream, tunnel, format!("{host}:{port}"), report).await,

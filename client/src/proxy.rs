@@ -59,7 +59,7 @@ pub(crate) async fn serve_all(
     let shared = Arc::new((client.clone(), shutdown.clone(), report, key.map(|_| path)));
     accept(listener, &shutdown, &shared.2, |stream, place| {
         let shared = shared.clone();
-        tokio::spawn(async move {
+        selvedge_proto::spawn(async move {
             let (client, shutdown, report, open_path) = &*shared;
             if is_same_user(&stream).await {
                 serve(client, None, stream, shutdown, report).await;

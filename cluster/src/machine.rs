@@ -115,7 +115,7 @@ impl Machine {
         {
             store.mark_journal(seq, &hash).map_err(io::Error::other)?;
         }
-        tokio::spawn(check(self.snapshots.blocking().clone(), state.clone(), self.fatal.clone()));
+        selvedge_proto::spawn(check(self.snapshots.blocking().clone(), state.clone(), self.fatal.clone()));
         self.published_last = [(state.clone(), Arc::default()), Default::default()];
         self.published.replace_members(self.applied.members());
         self.published.replace(state, self.applied_index()).await;

@@ -253,7 +253,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
             last: snapshot.meta.last_log_id.as_ref().map(convert::log_id),
             membership: Some(convert::stored_membership(&snapshot.meta.last_membership)),
         };
-        let exported = tokio::spawn(export(self.blocking.clone(), snapshot, head, chunks));
+        let exported = selvedge_proto::spawn(export(self.blocking.clone(), snapshot, head, chunks));
         let (progress, moved) = watch::channel(());
         let stream = ReceiverStream::new(stream).inspect(move |_| progress.send_modify(|()| ()));
         let reply = tokio::select! {

@@ -26,7 +26,7 @@ pub(crate) async fn open(via: PeerChannel, to: u64, ended: CancellationToken) ->
     let first = stream::iter([TunnelData { to, data: Vec::new() }]);
     let sent = first.chain(messages(reader)).take_until(ended.clone().cancelled_owned());
     let received = PeerClient::new(via).tunnel(sent).await.map_err(io::Error::other)?.into_inner();
-    tokio::spawn(pass_on(received, writer, ended));
+    selvedge_proto::spawn(pass_on(received, writer, ended));
     Ok(Box::new(near))
 }
 

@@ -219,7 +219,7 @@ fn restore(role: Arc<Role>, saved: Session, sockets: Vec<Socket>) -> Result<(), 
     if let Some(code) = saved.ended.map(SessionCode::from_wire) {
         held.custody.lock().cut_for(code);
         let entry = role.enter(held.session, Some(held.clone())).ok_or(Error::Malformed)?;
-        tokio::spawn(async move { session::finish(&role, &entry, &held, Some(code)).await });
+        selvedge_proto::spawn(async move { session::finish(&role, &entry, &held, Some(code)).await });
         return Ok(());
     }
     let address = saved.address.and_then(|address| address.parse().ok()).ok_or(Error::Malformed)?;
@@ -227,7 +227,7 @@ fn restore(role: Arc<Role>, saved: Session, sockets: Vec<Socket>) -> Result<(), 
     let live = Live { app: App::restore(saved.app, sockets)?, stream, carrier, arrivals };
     let entry = role.enter(held.session, Some(held.clone())).ok_or(Error::Malformed)?;
     entry.address.get_or_init(|| address);
-    tokio::spawn(async move {
+    selvedge_proto::spawn(async move {
         let code = held::run(&role, &entry, &held, live, None).await;
         session::finish(&role, &entry, &held, code).await;
     });

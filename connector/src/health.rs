@@ -195,7 +195,7 @@ async fn tend(role: &Arc<Role>) {
                 link.ask_for_tickets();
             }
             // Uses tickets that arrived while no hop was missing.
-            tokio::spawn(parked::fill(role.clone(), link));
+            selvedge_proto::spawn(parked::fill(role.clone(), link));
         }
     }
 }

@@ -107,7 +107,7 @@ pub(super) async fn answer(role: Arc<Role>, link: Arc<Link>, check: CheckSession
 /// Tells a broker, if there is a stream to it.
 pub(super) fn tell(role: &Role, node: u64, report: SessionReport) {
     if let Some(link) = role.links.to(node) {
-        tokio::spawn(async move { send(&link, report).await });
+        selvedge_proto::spawn(async move { send(&link, report).await });
     }
 }
 

@@ -106,13 +106,13 @@ fn serve<F>(listener: TcpListener, session: impl Fn(TcpStream) -> F + Send + 'st
 where
     F: Future<Output = io::Result<()>> + Send + 'static,
 {
-    tokio::spawn(async move {
+    selvedge_proto::spawn(async move {
         loop {
             match listener.accept().await {
                 Ok((socket, _)) => {
                     let work = session(socket);
                     // An error on one connection ends only that connection.
-                    tokio::spawn(async move { drop(work.await) });
+                    selvedge_proto::spawn(async move { drop(work.await) });
                 }
                 Err(_) => tokio::time::sleep(FRAME_EVERY).await,
             }

@@ -32,11 +32,11 @@ pub struct Asked {
 pub fn listen(path: &Path) -> anyhow::Result<mpsc::Receiver<Asked>> {
     let listener = UnixListener::bind(path).with_context(|| format!("cannot listen on `{}`", path.display()))?;
     let (send, receive) = mpsc::channel(WAITING_MAX);
-    tokio::spawn(async move {
+    selvedge_proto::spawn(async move {
         while let Ok((socket, _)) = listener.accept().await {
             let send = send.clone();
             // Ignored: a caller that disconnects misses only its own response.
-            tokio::spawn(async move { drop(serve(socket, send).await) });
+            selvedge_proto::spawn(async move { drop(serve(socket, send).await) });
         }
     });
     Ok(receive)

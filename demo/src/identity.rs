@@ -70,7 +70,7 @@ impl Identity {
             refresh: Mutex::default(),
         });
         let serving = shared.clone();
-        tokio::spawn(async move {
+        selvedge_proto::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let shared = serving.clone();
                 let service = hyper::service::service_fn(move |request| {
@@ -78,7 +78,7 @@ impl Identity {
                     async move { Ok::<_, Infallible>(shared.answer(request).await) }
                 });
                 // An error on one connection ends only that connection.
-                tokio::spawn(
+                selvedge_proto::spawn(
                     hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service),
                 );
             }

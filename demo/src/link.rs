@@ -39,11 +39,11 @@ impl Link {
         let (cut, state) = watch::channel(false);
         let bytes = Arc::new(AtomicU64::new(0));
         let count = bytes.clone();
-        tokio::spawn(async move {
+        selvedge_proto::spawn(async move {
             loop {
                 match listener.accept().await {
                     Ok((socket, _)) => {
-                        tokio::spawn(carry(socket, target, delay, state.clone(), count.clone()));
+                        selvedge_proto::spawn(carry(socket, target, delay, state.clone(), count.clone()));
                     }
                     Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
                 }

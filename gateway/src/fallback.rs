@@ -81,7 +81,7 @@ impl Gateway {
         let client = self.client.speaking_for(flow.from.ip());
         let name = name.to_owned();
         // A task outlives a lost race, so that a permit which is already on its way gets returned.
-        let asking = tokio::spawn(async move {
+        let asking = selvedge_proto::spawn(async move {
             if is_inferred {
                 let mut way = client.egress(flow.to, Transport::Tcp, &name, NameCheck::Unchecked, Vec::new()).await?;
                 if let Way::Direct(permit) = &mut way {

@@ -95,7 +95,7 @@ pub(super) async fn serve_datagrams(gateway: Arc<Gateway>, socket: UdpSocket) {
         let (length, flow) = sockets::receive(&socket, &mut buffer).await;
         let Some(place) = gateway.questions.take(flow.from.ip()) else { continue };
         let (gateway, question) = (gateway.clone(), buffer[..length].to_vec());
-        tokio::spawn(async move {
+        selvedge_proto::spawn(async move {
             let _place = place;
             let Some(answer) = gateway.answer(flow.from.ip(), &question, false).await else { return };
             let sent = async { sockets::answering_from(flow.to)?.send_to(&answer, flow.from).await };
@@ -111,7 +111,7 @@ pub(super) async fn serve_streams(gateway: Arc<Gateway>, listener: TcpListener) 
         let (mut stream, flow) = sockets::accept(&listener).await;
         let Some(place) = gateway.questions.take(flow.from.ip()) else { continue };
         let gateway = gateway.clone();
-        tokio::spawn(async move {
+        selvedge_proto::spawn(async move {
             let _place = place;
             while let Some(question) = dns::next_question(&mut stream).await {
                 selvedge_link::dns::write(&mut stream, &gateway.answer(flow.from.ip(), &question, true).await?)

@@ -127,7 +127,7 @@ impl BuiltIn {
                 continue;
             };
             let (this, handover) = (self.clone(), handover.clone());
-            tokio::spawn(async move {
+            selvedge_proto::spawn(async move {
                 let status = this.status.lock().clone();
                 match portal_socket::answer(socket, broker_uid, &status).await {
                     Ok((Message::Offer(offer), _)) => drop(this.offer.send_replace(Some(*offer))),

@@ -59,7 +59,7 @@ pub(super) async fn serve(portal: Arc<Portal>, mut listener: incoming::Incoming,
     while let Some((stream, source, place)) = accept(&portal, &mut listener).await {
         let is_proxied = forwarded::is_listed(source, &portal.config.load().forwarded_for_from);
         let acceptor = if is_proxied { &proxied } else { &direct };
-        tokio::spawn(connection(portal.clone(), acceptor.clone(), stream, source, place));
+        selvedge_proto::spawn(connection(portal.clone(), acceptor.clone(), stream, source, place));
     }
 }
 
@@ -160,7 +160,9 @@ async fn http2(
             let mut body = Some(body);
             let response = route::respond(&portal, &connection, head, &mut body).await;
             if let Some(mut rest) = body.filter(|rest| !rest.is_end_stream()) {
-                tokio::spawn(timeout(DISCARD_TIMEOUT, async move { while let Some(Ok(_)) = rest.frame().await {} }));
+                selvedge_proto::spawn(timeout(DISCARD_TIMEOUT, async move {
+                    while let Some(Ok(_)) = rest.frame().await {}
+                }));
             }
             Ok::<_, Infallible>(response.map(Watched::new))
         })

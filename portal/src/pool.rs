@@ -136,7 +136,7 @@ impl Pool {
             return self.put(sender);
         }
         let pool = self.clone();
-        tokio::spawn(async move {
+        selvedge_proto::spawn(async move {
             if sender.ready().await.is_ok() {
                 pool.put(sender);
             }

@@ -247,7 +247,7 @@ async fn websocket(
     })?;
     let has_agreed = answer.status() == StatusCode::SWITCHING_PROTOCOLS && is_websocket(answer.headers());
     if has_agreed {
-        tokio::spawn(async move {
+        selvedge_proto::spawn(async move {
             if let Err(error) = join(browser, opened.rest).await {
                 debug!(%error, "a WebSocket broke off");
             }

@@ -23,7 +23,7 @@ use super::{Portal, Response, listener, pages, target};
 
 pub(super) async fn serve(portal: Arc<Portal>, mut incoming: incoming::Incoming) {
     while let Some((stream, _, place)) = listener::accept(&portal, &mut incoming).await {
-        tokio::spawn(connection(portal.clone(), stream, place));
+        selvedge_proto::spawn(connection(portal.clone(), stream, place));
     }
 }
 

@@ -74,7 +74,7 @@ impl Way<'_> {
         let (hand_over, rest) = oneshot::channel();
         // Boxed, like the handshake in `connect`, to keep large state out of futures that are copied.
         let serving = Box::pin(connection.without_shutdown());
-        tokio::spawn(async move {
+        selvedge_proto::spawn(async move {
             match serving.await {
                 Ok(parts) => {
                     let (stream, unread) = parts.io.into_inner().into_parts();
@@ -97,7 +97,7 @@ impl Way<'_> {
             .max_header_list_size(mend::HEAD_BYTES_MAX as u32)
             .handshake(TokioIo::new(stream));
         let (sender, connection) = handshake.await.map_err(|error| self.failed(&error))?;
-        tokio::spawn(async move {
+        selvedge_proto::spawn(async move {
             if let Err(error) = connection.await {
                 debug!(%error, "connection to an application failed");
             }

@@ -196,7 +196,7 @@ impl Connection {
     async fn send(self, request: hyper::http::request::Builder, body: &str) -> Result<Response<Incoming>, HttpError> {
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(self.stream)).await?;
         // Ends when the response has been read or dropped.
-        tokio::spawn(connection);
+        crate::spawn(connection);
         let request = request.header(HOST, &self.address).header(USER_AGENT, http_client::USER_AGENT);
         let request = request.body(Full::<bytes::Bytes>::from(body.to_owned()))?;
         Ok(sender.send_request(request).await?)

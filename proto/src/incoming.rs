@@ -97,7 +97,7 @@ impl Incoming {
             match self.headers.clone().try_acquire_owned() {
                 Ok(place) => {
                     let handover = self.handover();
-                    tokio::spawn(async move {
+                    crate::spawn(async move {
                         identify(stream, from, handover).await.unwrap_or_else(refused);
                         drop(place);
                     });

@@ -40,6 +40,7 @@ pub mod seal;
 pub mod seldom;
 pub mod stall;
 pub mod state_file;
+mod task;
 pub mod text_file;
 pub mod tls;
 pub mod websocket;
@@ -47,6 +48,7 @@ pub mod websocket;
 pub use generated::selvedge::control::v1 as control;
 pub use generated::selvedge::peer::v1 as peer;
 pub use generated::selvedge::relay::v1 as relay;
+pub use task::spawn;
 
 /// Style sheet of the pages that users see at brokers and portals.
 pub const PAGE_STYLE: &str = include_str!("page.css");

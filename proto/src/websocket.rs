@@ -90,7 +90,7 @@ pub(crate) async fn open(stream: TcpStream, web: &str, listener: Listener) -> io
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
     // Ends when `sender` is dropped, unless the connection has been upgraded.
-    tokio::spawn(connection.with_upgrades());
+    crate::spawn(connection.with_upgrades());
     let request = Request::get(listener.path())
         .header(HOST, web)
         .header(CONNECTION, "Upgrade")
@@ -125,7 +125,7 @@ async fn unwrap(
     let socket = WebSocketStream::from_raw_socket(upgraded, role, Some(config)).await;
     let (outer, inner) = socket_pair().await?;
     SockRef::from(&inner).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE))?;
-    tokio::spawn(async move {
+    crate::spawn(async move {
         let _held = held;
         if let Err(error) = pump(socket, &inner).await {
             tracing::debug!(%error, "a connection in a WebSocket was reset");

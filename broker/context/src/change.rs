@@ -210,7 +210,8 @@ impl BrokerContext {
         // A change must get its audit record even if the caller disconnects.
         let (context, caller, wanted) = (self.clone(), caller.clone(), wanted.clone());
         let (action, target) = (action.to_owned(), target.to_owned());
-        let task = tokio::spawn(async move { context.change_whole(&caller, &wanted, &action, &target, body).await });
+        let task =
+            selvedge_proto::spawn(async move { context.change_whole(&caller, &wanted, &action, &target, body).await });
         task.await.map_err(|error| Problem::internal(&error))?
     }
 

@@ -181,7 +181,7 @@ fn parts(
 ) -> impl Stream<Item = Result<Bytes, RecvError>> {
     let (sender, receiver) = mpsc::channel(1);
     let (done, is_done) = oneshot::channel();
-    tokio::spawn(async move {
+    selvedge_proto::spawn(async move {
         let _held = held;
         let mut next = Some(first);
         while let Some(part) = next {

@@ -68,7 +68,7 @@ impl SharedPort {
                 continue;
             };
             let routes = routes.clone();
-            tokio::spawn(async move {
+            selvedge_proto::spawn(async move {
                 if let Err(reason) = routes.hand_over(stream, from).await {
                     refused(reason);
                 }

@@ -82,7 +82,8 @@ impl admin_server::Admin for AdminService {
         if request.get_ref().refresh {
             // In a task of its own, because a silent broker makes this outlast the caller's time limit.
             let context = context.clone();
-            let gathered = tokio::spawn(async move { selvedge_broker_scim::sync::gather(&context.scim).await });
+            let gathered =
+                selvedge_proto::spawn(async move { selvedge_broker_scim::sync::gather(&context.scim).await });
             gathered.await.map_err(|error| Status::internal(error.to_string()))?;
         }
         let body = context.scim.syncs.encoded().map_err(|error| Status::internal(error.to_string()))?;

@@ -26,12 +26,12 @@ const ATTEMPTS_MAX: usize = 3;
 pub(super) fn spawn(testbed: &Testbed, node: u64, boot: u64, cluster: &Cluster) {
     for writer in 0..WRITERS {
         let rng = super::rng(testbed.seed(), (node << 32) | (boot << 8) | (writer + 1));
-        tokio::spawn(Client { testbed: testbed.clone(), node, cluster: cluster.clone(), rng }.work());
+        selvedge_proto::spawn(Client { testbed: testbed.clone(), node, cluster: cluster.clone(), rng }.work());
     }
     let rng = super::rng(testbed.seed(), (node << 32) | (boot << 8) | 0xff);
-    tokio::spawn(Client { testbed: testbed.clone(), node, cluster: cluster.clone(), rng }.probe());
-    tokio::spawn(follow(testbed.clone(), node, cluster.clone()));
-    tokio::spawn(operate(testbed.clone(), node, cluster.clone()));
+    selvedge_proto::spawn(Client { testbed: testbed.clone(), node, cluster: cluster.clone(), rng }.probe());
+    selvedge_proto::spawn(follow(testbed.clone(), node, cluster.clone()));
+    selvedge_proto::spawn(operate(testbed.clone(), node, cluster.clone()));
 }
 
 struct Client {

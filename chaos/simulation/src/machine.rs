@@ -99,7 +99,7 @@ async fn start(testbed: &Testbed, node: u64, boot: u64) -> Result<Cluster, Box<d
         transport: Arc::new(SimNetwork { testbed: testbed.clone(), node }),
         clock: Arc::new(machine.clock.clone()),
         seed: Some(seed),
-        blocking: Blocking::Inline(Arc::new(move |driver| drop(tokio::spawn(drive(driver, sync.clone()))))),
+        blocking: Blocking::Inline(Arc::new(move |driver| drop(selvedge_proto::spawn(drive(driver, sync.clone()))))),
         enforcer: Arc::new(Noting {
             testbed: testbed.clone(),
             node,
@@ -127,7 +127,7 @@ async fn start(testbed: &Testbed, node: u64, boot: u64) -> Result<Cluster, Box<d
         },
     );
     let dying = testbed.clone();
-    tokio::spawn(async move { dying.die(node).await });
+    selvedge_proto::spawn(async move { dying.die(node).await });
     Ok(cluster)
 }
 

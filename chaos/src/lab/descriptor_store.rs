@@ -25,9 +25,9 @@ impl DescriptorStore {
         let store = Arc::new(Self { socket: UnixDatagram::bind(path)?, stored: Mutex::default() });
         let reader = store.clone();
         // A full queue would block the service. `take` reports a socket that has failed.
-        tokio::spawn(
-            async move { while reader.socket.async_io(Interest::READABLE, || reader.receive()).await.is_ok() {} },
-        );
+        selvedge_proto::spawn(async move {
+            while reader.socket.async_io(Interest::READABLE, || reader.receive()).await.is_ok() {}
+        });
         Ok(store)
     }
 

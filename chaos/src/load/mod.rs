@@ -37,7 +37,7 @@ pub(crate) fn start(run: &Arc<Run>) -> anyhow::Result<()> {
     }
     run.spawn(watch::health(run.clone()));
     run.spawn(watch::own_delays(run.clone()));
-    tokio::spawn(watch::processes(run.clone()));
+    selvedge_proto::spawn(watch::processes(run.clone()));
     Ok(())
 }
 

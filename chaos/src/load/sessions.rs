@@ -30,9 +30,9 @@ pub(super) fn start_applications(run: &Arc<Run>) -> anyhow::Result<()> {
     for connector in deployment.of_kind(Kind::Connector) {
         for port in deployment.applications.iter().map(|application| application.port).collect::<BTreeSet<_>>() {
             let (listener, run) = (network.listen(connector, network.local(connector, port))?, run.clone());
-            tokio::spawn(async move {
+            selvedge_proto::spawn(async move {
                 while let Ok((stream, _)) = listener.accept().await {
-                    tokio::spawn(serve(run.clone(), connector, stream));
+                    selvedge_proto::spawn(serve(run.clone(), connector, stream));
                 }
             });
         }
@@ -96,7 +96,7 @@ pub(super) async fn open(
     };
     stream.write_u64(index as u64).await.ok()?;
     let run = run.clone();
-    Some(tokio::spawn(async move { exchange(&run, index, Side::Laptop, stream).await }))
+    Some(selvedge_proto::spawn(async move { exchange(&run, index, Side::Laptop, stream).await }))
 }
 
 /// Connects through a client's SOCKS proxy (RFC 1928).

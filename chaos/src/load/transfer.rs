@@ -66,7 +66,7 @@ impl Transfer {
         let mut ssh = openssh.connect(listener.local_addr()?.port())?;
         let (mut local, _) = listener.accept().await?;
         // An error closes the connection, which ssh reports.
-        tokio::spawn(async move { copy_bidirectional(&mut local, &mut session).await });
+        selvedge_proto::spawn(async move { copy_bidirectional(&mut local, &mut session).await });
         let (mut input, mut output) = ssh.stdin.take().zip(ssh.stdout.take()).context("the pipes were requested")?;
         input.write_u8(0).await?;
         // The user's shell may print something first.

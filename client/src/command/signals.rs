@@ -23,7 +23,7 @@ pub fn with_grace(grace: Duration) -> anyhow::Result<Stop> {
     let mut signals = Signals::all()?;
     let stop = Stop { accepting: CancellationToken::new(), sessions: CancellationToken::new() };
     let (accepting, sessions) = (stop.accepting.clone(), stop.sessions.clone());
-    tokio::spawn(async move {
+    selvedge_proto::spawn(async move {
         let mut deadline = None;
         loop {
             let over = async {
@@ -60,7 +60,7 @@ pub fn hangup() -> anyhow::Result<CancellationToken> {
     let mut signals = Signals::all()?;
     let hangup = CancellationToken::new();
     let ended = hangup.clone();
-    tokio::spawn(async move {
+    selvedge_proto::spawn(async move {
         loop {
             let by_user = signals.next().await != Signal::Hangup;
             if by_user && ended.is_cancelled() {

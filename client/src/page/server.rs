@@ -46,7 +46,7 @@ pub(super) type Fields = BTreeMap<String, String>;
 pub(super) async fn serve(page: &Arc<Page>, listener: TcpListener) {
     accept(vec![listener], &page.stop, &drop, |stream, place| {
         let page = page.clone();
-        tokio::spawn(async move {
+        selvedge_proto::spawn(async move {
             if is_same_user(&stream).await {
                 let service = service_fn(|request| async { Ok::<_, Infallible>(answer(&page, request).await) });
                 let mut builder = http1::Builder::new();

@@ -8,7 +8,7 @@ use crate::os::{Signal, Signals};
 /// Returns a token that the first SIGINT or SIGTERM cancels. The second one ends the process immediately.
 pub fn on_signal() -> anyhow::Result<CancellationToken> {
     let (first, second) = on_signals()?;
-    tokio::spawn(async move {
+    selvedge_proto::spawn(async move {
         second.cancelled().await;
         std::process::exit(EXIT_CODE);
     });
@@ -20,7 +20,7 @@ pub fn on_signals() -> anyhow::Result<(CancellationToken, CancellationToken)> {
     let mut signals = Signals::ending()?;
     let tokens = (CancellationToken::new(), CancellationToken::new());
     let (first, second) = tokens.clone();
-    tokio::spawn(async move {
+    selvedge_proto::spawn(async move {
         loop {
             signals.next().await;
             if second.is_cancelled() {
@@ -40,7 +40,7 @@ pub fn for_service() -> anyhow::Result<service::Signals> {
     let mut signals = Signals::all()?;
     let of_service = service::Signals::default();
     let told = of_service.clone();
-    tokio::spawn(async move {
+    selvedge_proto::spawn(async move {
         loop {
             let ends = match signals.next().await {
                 Signal::Hangup => {

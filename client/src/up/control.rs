@@ -113,7 +113,7 @@ pub(super) async fn serve(host: Arc<Host>, mut listener: Listener) {
             count => *count += 1,
         }
         let (host, asking) = (host.clone(), asking.clone());
-        tokio::spawn(async move {
+        selvedge_proto::spawn(async move {
             let exchange = async {
                 let mut stream = BufReader::new(stream);
                 let reply = host.answer(&user, read(&mut stream).await?).await;

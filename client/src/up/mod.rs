@@ -290,7 +290,7 @@ impl Shared {
                         continue;
                     };
                     let (shared, question) = (self.clone(), payload.to_vec());
-                    tokio::spawn(async move {
+                    selvedge_proto::spawn(async move {
                         if let Some(answer) = shared.answer(&question, false).await {
                             shared.send_datagram(flow.1, flow.0, &answer).await;
                         }

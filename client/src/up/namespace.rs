@@ -118,7 +118,7 @@ impl Shared {
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         match self.access() {
             Some(access) => access.connections.spawn(task),
-            None => tokio::spawn(task),
+            None => selvedge_proto::spawn(task),
         };
     }
 

@@ -37,7 +37,8 @@ impl ResolverCheck {
             *self = Self::default();
             return;
         }
-        self.task.get_or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(watch(self.works.clone(), probe))));
+        self.task
+            .get_or_insert_with(|| AbortOnDropHandle::new(selvedge_proto::spawn(watch(self.works.clone(), probe))));
         let works = *self.works.lock();
         if works != Some(true) {
             setup.resolver = None;

@@ -37,7 +37,7 @@ impl Framing {
         let word = format!("{:016x}", rand::random::<u64>());
         let seen = Arc::new(Mutex::new(Seen::default()));
         let (word_sent, seen_by) = (word.clone(), seen.clone());
-        let task = tokio::spawn(async move {
+        let task = selvedge_proto::spawn(async move {
             let end = match watch(listener, &word_sent, &seen_by).await {
                 Ok(()) => "closed".to_owned(),
                 Err(error) => format!("{error:#}"),

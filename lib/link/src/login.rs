@@ -299,7 +299,7 @@ pub async fn sign_in(options: Options, prompt: impl Fn(Prompt<'_>)) -> Result<Si
     if let Some(listener) = listener {
         let (results, mut came) = mpsc::channel(1);
         let connections = TaskTracker::new();
-        let serving = AbortOnDropHandle::new(tokio::spawn(serve(listener, results, connections.clone())));
+        let serving = AbortOnDropHandle::new(selvedge_proto::spawn(serve(listener, results, connections.clone())));
         let done = format!("{}/login/done", begun.url.split("/login").next().unwrap_or_default());
         prompt(Prompt::Open { url: &begun.url, port: port.unwrap_or_default() });
         let (result, outcome) = timeout(within, came.recv()).await.ok().flatten().ok_or(Error::TooSlow)?;

@@ -22,7 +22,7 @@ impl<T: Send + 'static> IdleHop<T> {
     pub fn new(hop: T, socket: fn(&T) -> &TcpStream, life: Duration) -> Self {
         let hop = Arc::new(Mutex::new(Some(hop)));
         let watched = hop.clone();
-        let watch = tokio::spawn(async move {
+        let watch = selvedge_proto::spawn(async move {
             let peek = poll_fn(|cx| match &*watched.lock() {
                 Some(hop) => socket(hop).poll_peek(cx, &mut ReadBuf::new(&mut [0])),
                 None => Poll::Ready(Ok(0)),

@@ -25,7 +25,7 @@ impl Client {
     pub(super) fn contact(&self, node: u64) -> watch::Receiver<Contact> {
         let start = || {
             let told = watch::Sender::default();
-            tokio::spawn(follow(self.clone(), node, told.clone()));
+            selvedge_proto::spawn(follow(self.clone(), node, told.clone()));
             told
         };
         self.0.contacts.0.lock().entry(node).or_insert_with(start).subscribe()

@@ -155,7 +155,7 @@ impl Permit {
     fn new(own: &Arc<Own>, link: Arc<Link>, Direct { session, lease_left_ms, idle_ms }: Direct) -> Self {
         let entry = own.cuts.entries.lock().entry(session.clone()).or_default().clone();
         let (watched, Entry { cut, done }) = (orphaned(own.clone(), link.clone()), entry.clone());
-        tokio::spawn(done.run_until_cancelled_owned(async move {
+        selvedge_proto::spawn(done.run_until_cancelled_owned(async move {
             watched.await;
             // Without a control stream, nobody could cut the session.
             cut.cancel();
@@ -192,7 +192,7 @@ impl Drop for Permit {
             return;
         }
         // Fails only if there is no stream, and the broker has ended the session itself.
-        tokio::spawn(timeout(REPORT_TIMEOUT, async move {
+        selvedge_proto::spawn(timeout(REPORT_TIMEOUT, async move {
             let link = links.pick(|_| links.to(node).filter(|link| !link.closing().is_cancelled())).await;
             link.send(from_end::Message::SessionEnded(ended)).await
         }));

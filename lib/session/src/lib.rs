@@ -200,7 +200,9 @@ impl Client {
         }
         let shutdown = CancellationToken::new();
         let source = Source::find(&options, platform, &shutdown).await?;
-        tokio::spawn(shutdown.clone().run_until_cancelled_owned(sign_in::deliver_sign_outs(options.state_dir.clone())));
+        selvedge_proto::spawn(
+            shutdown.clone().run_until_cancelled_owned(sign_in::deliver_sign_outs(options.state_dir.clone())),
+        );
         Self::new(options, platform, state, source, shutdown)
     }
 

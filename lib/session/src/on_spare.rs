@@ -69,7 +69,7 @@ pub(super) async fn open(client: &Client, wish: &Wish, local: Option<&TcpStream>
         }
         Err((failure, may_have_started)) => {
             if may_have_started && !matches!(failure, Some(Failure::Final(_))) {
-                tokio::spawn(abandon(client.clone(), wish.clone(), expected, spare.name.id));
+                selvedge_proto::spawn(abandon(client.clone(), wish.clone(), expected, spare.name.id));
             }
             return failure.map(Err);
         }

@@ -262,7 +262,7 @@ impl Own {
                 let Event::Cut(Cut { session, reason, .. }) = event else { continue };
                 // One with a reason is about a session through a connector.
                 if is_gateway && reason.is_empty() {
-                    tokio::spawn(async move { own.cuts.cut(&link, session).await });
+                    selvedge_proto::spawn(async move { own.cuts.cut(&link, session).await });
                 } else if let Ok(session) = session.try_into() {
                     own.endings.put(u128::from_be_bytes(session), reason);
                 }

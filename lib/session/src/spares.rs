@@ -161,7 +161,7 @@ pub(super) fn join_ahead(client: &Client, wish: &Wish, opened: &Opened, hop: &Ho
     let is_calm = own.recent_overload(wish.caller(), link.broker.node).is_none();
     if is_calm && !own.spares.idle.lock().iter().any(|spare| spare.suits(wish)) {
         let (client, wish, opened) = (client.clone(), wish.clone(), opened.clone());
-        tokio::spawn(async move {
+        selvedge_proto::spawn(async move {
             let Ok(_only) = own.spares.joining.try_lock() else { return };
             if timeout(KEEP_TIMEOUT, join(client, &own, link, wish, opened)).await == Ok(None) {
                 tokio::time::sleep(DECLINED_PAUSE).await;

@@ -71,7 +71,7 @@ impl Client {
         let lane = if is_phone(&self.2) { self.lane() } else { self.1.map(|address| subscriber(address).to_string()) };
         let turn = self.0.visits.take(lane);
         let turn = timeout(TURN_TIMEOUT, turn).await.map_err(|_| busy())?;
-        let asking = tokio::spawn(async move {
+        let asking = selvedge_proto::spawn(async move {
             let _turn = turn;
             ask(&link, |request| from_end::Message::Visit(Visit { request, ..visit })).await
         });

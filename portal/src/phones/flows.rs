@@ -144,7 +144,7 @@ impl Phone {
     pub(super) fn spawn(&self, place: Place<Serial>, task: impl Future<Output = ()> + Send + 'static) {
         // Boxed, or each wrapper would hold another copy.
         let task = self.ended.clone().run_until_cancelled_owned(Box::pin(task));
-        tokio::spawn(async move {
+        selvedge_proto::spawn(async move {
             task.await;
             drop(place);
         });

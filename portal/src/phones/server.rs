@@ -202,7 +202,7 @@ impl<B: Backend> Server<B> {
         }
         self.tunnels.lock().insert(key, tunnel.clone());
         let entry = Entry { server: self.clone(), tunnel };
-        tokio::spawn(async move {
+        selvedge_proto::spawn(async move {
             entry.tunnel.closed.run_until_cancelled(entry.server.serve(&entry.tunnel, lookup)).await;
             drop(entry);
         });

@@ -42,7 +42,7 @@ impl Bridge {
         };
         let way = Box::pin(super::connect(target(&web), &handshake)).await.map_err(Failure::into_error)?.way;
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
-        Ok(Self { address: listener.local_addr()?, task: tokio::spawn(serve(listener, way, web)) })
+        Ok(Self { address: listener.local_addr()?, task: crate::spawn(serve(listener, way, web)) })
     }
 
     /// Where the client connects.

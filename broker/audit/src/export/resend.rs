@@ -31,7 +31,7 @@ impl Exporter {
         if !self.resending.lock().insert(receiver.id()) {
             return Ok(false);
         }
-        let task = tokio::spawn(async move {
+        let task = selvedge_proto::spawn(async move {
             let result = self.resend_ranges(&receiver).await.map_err(|error| error.text());
             self.resending.lock().remove(&receiver.id());
             result.inspect_err(|error| tracing::warn!(receiver = receiver.name, %error, "cannot resend audit records"))

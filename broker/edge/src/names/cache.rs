@@ -61,7 +61,7 @@ impl Cache {
             entry.stale_at = now + STALE_AFTER;
             entry.ended = CancellationToken::new();
             let shared = shared.clone();
-            tokio::spawn(async move {
+            selvedge_proto::spawn(async move {
                 let names = lookup.await;
                 shared.lock().finish(names);
             });

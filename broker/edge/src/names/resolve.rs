@@ -147,7 +147,7 @@ fn address(edge: &Arc<Edge>, caller: &Caller, host: &str, wants_number: bool) ->
     match nearest.filter(|_| is_private) {
         None if is_private => edge.record_unknown(&state, caller, name),
         Some(segment) if has_no_client && wants_number && reach.segments().next().is_none() => {
-            tokio::spawn(record_denied(edge.clone(), caller.clone(), name.clone(), segment));
+            selvedge_proto::spawn(record_denied(edge.clone(), caller.clone(), name.clone(), segment));
         }
         _ => {}
     }

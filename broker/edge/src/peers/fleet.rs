@@ -68,7 +68,7 @@ impl Edge {
         *cached = Some(Cached { fleet: Arc::downgrade(&fleet), until });
         // A timer owns the list, so that its memory is freed even if nobody asks again.
         let kept = fleet.clone();
-        tokio::spawn(async move {
+        selvedge_proto::spawn(async move {
             sleep_until(until).await;
             drop(kept);
         });

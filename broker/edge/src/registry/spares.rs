@@ -125,7 +125,7 @@ impl Edge {
         if spares.len() >= if end.speaks_for_many() { PER_GATEWAY_MAX } else { PER_CLIENT_MAX } {
             spares.pop_front();
         }
-        spares.push_back((spare.into(), AbortOnDropHandle::new(tokio::spawn(expiry))));
+        spares.push_back((spare.into(), AbortOnDropHandle::new(selvedge_proto::spawn(expiry))));
         drop(spares);
         end.send(Out::Spare(control::Spare {
             hop: id,

@@ -32,7 +32,7 @@ pub(crate) fn take(edge: &Arc<Edge>, end: &Arc<End>, signed: SignedPosture) {
         Err(error) => return tracing::warn!(end = %end.peer.id, %error, "rejected a posture report"),
     };
     let (edge, end) = (edge.clone(), end.clone());
-    tokio::spawn(async move {
+    selvedge_proto::spawn(async move {
         let body = Body::ReportFacts(command(&edge.ground.state(), end.subject, report, edge.ground.now_ms()));
         if let Err(error) = edge.ground.propose(body).await {
             tracing::info!(end = %end.peer.id, error, "cannot record a posture report");

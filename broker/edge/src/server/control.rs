@@ -68,14 +68,14 @@ impl control_server::Control for ControlService {
             Ok(subject) => subject,
             Err(unfit) => {
                 // Runs to completion even if the end disconnects.
-                let refused = tokio::spawn(refuse(self.0.clone(), attached, unfit, request.into_inner()));
+                let refused = selvedge_proto::spawn(refuse(self.0.clone(), attached, unfit, request.into_inner()));
                 return Err(Status::permission_denied(refused.await.unwrap_or(unfit.as_str())));
             }
         };
         attached.asked.cancel();
         let speaks_for_many = matches!(attached.peer.id.kind(), Kind::Gateway | Kind::Web);
         let (out, sent) = Outbox::channel(if speaks_for_many { GATEWAY_QUEUE_MAX } else { CONTROL_QUEUE_MAX });
-        tokio::spawn(serve(self.0.clone(), attached, subject, request.into_inner(), out));
+        selvedge_proto::spawn(serve(self.0.clone(), attached, subject, request.into_inner(), out));
         Ok(Response::new(sent.map(|message| FromBroker { message: Some(*message) }).map(Ok).boxed()))
     }
 }
@@ -275,7 +275,7 @@ fn detach(edge: &Arc<Edge>, end: &Arc<End>) {
         _ => edge.routing.end_gone(&end.presenter),
     }
     if end.kind() == Kind::Agent {
-        tokio::spawn(agents::watch_for_return(edge.clone(), end.subject));
+        selvedge_proto::spawn(agents::watch_for_return(edge.clone(), end.subject));
     }
     metrics::control_closed(end.why_closed());
     tracing::debug!(end = %end.peer.id, stream = end.number, why = end.why_closed(), "control stream ended");
@@ -426,13 +426,13 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
         In::TicketsWanted(_) if is_connector => end.send_tickets(edge.tickets.mint_parking(end.key)),
         In::TicketsWanted(_) if is_caller || is_portal => edge.refill_tickets(end),
         In::Resolve(ask) if is_caller || is_portal => {
-            tokio::spawn(resolve::resolve(edge.clone(), end.clone(), ask));
+            selvedge_proto::spawn(resolve::resolve(edge.clone(), end.clone(), ask));
         }
         In::Query(ask) if (is_caller || is_portal) && ask.echo.is_some() => {
-            tokio::spawn(echo::answer(edge.clone(), end.clone(), ask));
+            selvedge_proto::spawn(echo::answer(edge.clone(), end.clone(), ask));
         }
         In::Query(ask) if is_caller || is_portal => {
-            tokio::spawn(query::answer(edge.clone(), end.clone(), ask));
+            selvedge_proto::spawn(query::answer(edge.clone(), end.clone(), ask));
         }
         In::QueryAnswer(answer) if is_connector && answer.request >= query::FIRST_PING => {
             edge.pings.answered(end.subject, answer);
@@ -440,31 +440,31 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
         In::QueryAnswer(answer) if is_connector => edge.queries.answered(end.subject, answer),
         In::Open(open) if is_caller || is_portal => opens::open(edge, end, open),
         In::JoinAhead(request) if is_caller => {
-            tokio::spawn(crate::session::join_ahead::join(edge.clone(), end.clone(), request));
+            selvedge_proto::spawn(crate::session::join_ahead::join(edge.clone(), end.clone(), request));
         }
         In::Egress(ask) if is_gateway => egress::ask(edge, end, ask),
         In::Forward(ask) if is_gateway => {
-            tokio::spawn(forward::answer(edge.clone(), end.clone(), ask));
+            selvedge_proto::spawn(forward::answer(edge.clone(), end.clone(), ask));
         }
         In::Trouble(trouble) => *end.trouble.lock() = printable(&trouble.text, TEXT_CHARS_MAX),
         In::UpdateStatus(status) => end.build.lock().update = Some(printable_update(&status)),
         In::Why(ask) if is_caller => {
-            tokio::spawn(resolve::explain(edge.clone(), end.clone(), ask));
+            selvedge_proto::spawn(resolve::explain(edge.clone(), end.clone(), ask));
         }
         In::LogoWanted(ask) if end.kind() == Kind::Client => branding::send_logo(edge, end, ask.request),
         In::Posture(signed) if end.kind() == Kind::Client => posture::take(edge, end, signed),
         In::HostReport(report) if end.kind() == Kind::Agent => {
-            tokio::spawn(agents::take(edge.clone(), end.clone(), report));
+            selvedge_proto::spawn(agents::take(edge.clone(), end.clone(), report));
         }
         In::RulesTaken(taken) if end.kind() == Kind::Agent => agents::confirmed(end, taken.number),
         In::Visit(visit) if is_portal => {
-            tokio::spawn(portals::answer(edge.clone(), end.clone(), visit));
+            selvedge_proto::spawn(portals::answer(edge.clone(), end.clone(), visit));
         }
         In::SigningKey(signing) if is_portal => {
-            tokio::spawn(portal_settings::publish(edge.clone(), end.subject, signing.key));
+            selvedge_proto::spawn(portal_settings::publish(edge.clone(), end.subject, signing.key));
         }
         In::Challenge(challenge) if is_portal => {
-            tokio::spawn(portal_settings::share(edge.clone(), end.clone(), challenge));
+            selvedge_proto::spawn(portal_settings::share(edge.clone(), end.clone(), challenge));
         }
         In::HopFailed(failed) => hop_failed(edge, end, &failed),
         In::SessionEnded(ended) => {
@@ -483,7 +483,7 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
             }
         }
         In::Renew(renew) => {
-            tokio::spawn(renewal(edge.clone(), end.clone(), renew.csr));
+            selvedge_proto::spawn(renewal(edge.clone(), end.clone(), renew.csr));
         }
         In::Health(_)
         | In::DialAnswer(_)

@@ -100,7 +100,7 @@ async fn accept(
         };
         let connection = Connection { edge: edge.clone(), lanes: lanes.clone(), from, slot };
         let (accepted, stop) = (accepted.clone(), stop.clone());
-        tokio::spawn(async move {
+        selvedge_proto::spawn(async move {
             tokio::select! {
                 () = stop.cancelled() => {}
                 attached = connection.serve(socket) => {
@@ -167,7 +167,7 @@ impl Connection {
                     Claim::WaitsForOpen => {
                         // In a small task of its own: there is one for most sessions of the last seconds.
                         let tickets = Arc::downgrade(&self.edge.tickets);
-                        tokio::spawn(async move {
+                        selvedge_proto::spawn(async move {
                             tokio::time::sleep(OPEN_TIMEOUT).await;
                             tickets.upgrade().inspect(|tickets| tickets.expire(&ticket));
                         });
@@ -222,7 +222,7 @@ impl Connection {
             asked: asked.clone(),
         };
         // A connection that never gets its control stream must not take up a place.
-        tokio::spawn(async move {
+        selvedge_proto::spawn(async move {
             if tokio::time::timeout(HELLO_TIMEOUT, asked.cancelled()).await.is_err() {
                 connection.cancel();
             }

@@ -235,7 +235,7 @@ impl Opening<'_> {
     async fn run(&self, pairs: &[Pair], client: &mut Awaited, record: Decision, is_recorded: &mut bool) -> Ended {
         let (edge, session) = (self.edge, self.session);
         let (mut durable, mut to_move) = match record {
-            Decision::Recorded(record) => (Some(tokio::spawn(record.durable())), None),
+            Decision::Recorded(record) => (Some(selvedge_proto::spawn(record.durable())), None),
             Decision::ToMove(decision) => (None, Some(decision)),
         };
         let mut waiting: Option<Hop> = None;
@@ -277,7 +277,7 @@ impl Opening<'_> {
                 let Some(record) = moves::record(edge, &edge.ground.state(), *decision, resume, taken) else {
                     return Ended::Failed(SessionCode::Stale);
                 };
-                (durable, *is_recorded) = (Some(tokio::spawn(record.durable())), true);
+                (durable, *is_recorded) = (Some(selvedge_proto::spawn(record.durable())), true);
             }
             if waiting.is_none() {
                 let left = OPEN_TIMEOUT.saturating_sub(self.dequeued.elapsed());

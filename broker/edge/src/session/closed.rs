@@ -84,7 +84,7 @@ pub(crate) fn is_recorded(edge: &Edge, session: u128) -> bool {
 pub(crate) async fn write_tombstone(edge: &Arc<Edge>, session: u128) {
     edge.closed.add(session);
     edge.closed.unwritten.lock().insert(session);
-    if timeout(WRITE_TIMEOUT, tokio::spawn(write_batch(edge.clone()))).await.is_err() {
+    if timeout(WRITE_TIMEOUT, selvedge_proto::spawn(write_batch(edge.clone()))).await.is_err() {
         tracing::debug!("recording a session's end before its termination is replicated");
     }
 }

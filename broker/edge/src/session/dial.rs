@@ -344,7 +344,7 @@ pub(crate) fn abandon(edge: &Arc<Edge>, session: &Arc<Session>, connector: Id, c
         return;
     }
     let (edge, session) = (edge.clone(), session.clone());
-    tokio::spawn(async move {
+    selvedge_proto::spawn(async move {
         if !cut(&edge, connector, &session, code).await {
             metrics::cut_unconfirmed();
         }

@@ -60,7 +60,7 @@ pub(crate) fn ask(edge: &Arc<Edge>, end: &Arc<End>, ask: Egress) {
         Err(refused) => return end.refuse(&open, refused),
     };
     let (edge, end) = (edge.clone(), end.clone());
-    tokio::spawn(async move {
+    selvedge_proto::spawn(async move {
         let decided = async {
             let _permit = in_flight.enter(&edge, &end).await?;
             let caller = caller.ok_or_else(|| Refused::caller(SessionCode::ProtocolError))?;
@@ -177,7 +177,7 @@ async fn watch(edge: &Arc<Edge>, mut end: Arc<End>, leaving: Leaving) {
                 let code = session.cut_code().unwrap_or(SessionCode::Revoked);
                 let (edge, session, gateway) = (edge.clone(), session.clone(), end.subject);
                 // The gateway may be between two streams.
-                tokio::spawn(tokio::time::timeout(2 * REPLACED_TIMEOUT, async move {
+                selvedge_proto::spawn(tokio::time::timeout(2 * REPLACED_TIMEOUT, async move {
                     while !dial::cut(&edge, gateway, &session, code).await {
                         tokio::time::sleep(4 * REPLACED_POLL).await;
                     }

@@ -40,7 +40,7 @@ pub(crate) fn take(edge: &Arc<Edge>, connector: &End, report: SessionReport) {
         Some(session) if session.leg.fate.get() != Some(&Fate::Left) => apply(&session, &report),
         leaving if !report.voucher.is_empty() => {
             let (edge, connector) = (edge.clone(), connector.subject);
-            tokio::spawn(async move {
+            selvedge_proto::spawn(async move {
                 if let Some(leaving) = leaving {
                     leaving.over.cancelled().await;
                 }
@@ -231,7 +231,7 @@ pub(crate) fn end_for_good(edge: &Arc<Edge>, session: &Arc<Session>, code: Sessi
     let connector = session.connector()?;
     let (edge, session) = (edge.clone(), session.clone());
     let cutting = Cutting::new(&edge, &session);
-    Some(tokio::spawn(async move {
+    Some(selvedge_proto::spawn(async move {
         let confirmed = async {
             let begun = Instant::now();
             while !dial::cut(&edge, connector, &session, code).await {

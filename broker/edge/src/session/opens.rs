@@ -87,7 +87,7 @@ pub(crate) fn open(edge: &Arc<Edge>, end: &Arc<End>, mut open: Open) {
                     withheld.or_else(|| admission::withhold_ticket(&edge, &end, &open)).filter(|_| refused.overloaded);
                 tracing::Span::current().record("code", refused.code.as_str());
                 end.refuse(&open, refused);
-                tokio::spawn(admission::discard(edge, end, hop, withheld));
+                selvedge_proto::spawn(admission::discard(edge, end, hop, withheld));
                 return;
             }
         };
@@ -110,7 +110,7 @@ pub(crate) fn open(edge: &Arc<Edge>, end: &Arc<End>, mut open: Open) {
             }
         }
     };
-    tokio::spawn(attempt.instrument(span));
+    selvedge_proto::spawn(attempt.instrument(span));
 }
 
 /// Refuses an `Open` that may be repeated later. Replaces its ticket, because the hop that carries it may be on its way.

@@ -49,7 +49,7 @@ impl Watch {
                 edge.routing.end_gone(&end.presenter);
             }
             if end.kind() == Kind::Connector || stays {
-                tokio::spawn(cut_unless_back(edge.clone(), end.clone(), heard));
+                selvedge_proto::spawn(cut_unless_back(edge.clone(), end.clone(), heard));
             }
         }
         now + SILENCE_MAX
@@ -100,7 +100,7 @@ pub(crate) fn note_exit(edge: &Arc<Edge>, end: &End) {
     let sessions = sessions_of(&edge, end);
     let is_direct = end.direct_socket.get().is_some();
     let (closed, closed_ms) = (Instant::now(), boot_ms());
-    tokio::spawn(async move {
+    selvedge_proto::spawn(async move {
         if !is_direct && !has_witness(&edge, closed).await {
             return;
         }

@@ -165,7 +165,7 @@ async fn sign_out(
     let SignedIn { state, user, login, source, .. } = own;
     if let Some(ended) = state.by_id::<Login>(chosen.login).filter(|row| row.user == user.id) {
         // The change must get its audit record even if the browser disconnects.
-        let task = tokio::spawn(async move { end_login(&context, &state, &ended, Some(source)).await });
+        let task = selvedge_proto::spawn(async move { end_login(&context, &state, &ended, Some(source)).await });
         task.await.map_err(|error| failed(Problem::internal(&error)))?.map_err(failed)?;
     }
     Ok(if chosen.login == login.id() { signed_out("You are signed out") } else { Redirect::to(PATH).into_response() })

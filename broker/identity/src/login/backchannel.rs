@@ -57,7 +57,7 @@ pub(super) async fn receive(
         return Err(Problem::too_large(FORM_BYTES_MAX));
     }
     // The logout must finish even if the provider stops waiting.
-    let task = tokio::spawn(async move {
+    let task = selvedge_proto::spawn(async move {
         match log_out(&context, source, &form).await {
             Ok(()) => StatusCode::OK.into_response(),
             Err(error) => failure(&context, source, error),

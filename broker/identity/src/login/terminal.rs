@@ -260,7 +260,7 @@ async fn finish(
         return forward(&context, &bytes).await;
     }
     // Runs to completion even if the caller disconnects.
-    let task = tokio::spawn(async move {
+    let task = selvedge_proto::spawn(async move {
         match verified.request.purpose {
             Purpose::Client => client(&context, verified, finish).await,
             Purpose::Admin => admin(&context, verified, false).await,

@@ -95,7 +95,7 @@ pub fn failure(providers: &Arc<Providers>, rule: &JoinRule) -> Option<String> {
     let failure = issuer.failure.lock().clone()?;
     if issuer.attempt.try_lock().is_ok() {
         let (providers, rule) = (providers.clone(), rule.clone());
-        tokio::spawn(async move { of(&providers, &rule, true).await });
+        selvedge_proto::spawn(async move { of(&providers, &rule, true).await });
     }
     Some(failure)
 }

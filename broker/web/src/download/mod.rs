@@ -157,7 +157,7 @@ async fn file(
     let Opened { file, bytes } = found.map_err(|_| Problem::not_found("package not found: see `/download`"))?;
     let (sender, chunks) = mpsc::channel(2);
     // A task of its own: a body is not polled while its reader stalls, and would keep the slot.
-    tokio::spawn(tokio::time::timeout(DOWNLOAD_TIMEOUT, async move {
+    selvedge_proto::spawn(tokio::time::timeout(DOWNLOAD_TIMEOUT, async move {
         let mut file = ReaderStream::with_capacity(file, CHUNK_BYTES);
         while let Some(chunk) = file.next().await {
             if sender.send_timeout(chunk, STALL_TIMEOUT).await.is_err() {

@@ -85,7 +85,7 @@ async fn enrol(State(context): State<Arc<Context>>, request: Request) -> Result<
     let Input(request) =
         <Input<EnrolRequest> as axum::extract::FromRequest<_>>::from_request(request, &context).await?;
     // Runs to completion even if the caller disconnects: using up a secret must produce its certificate.
-    let task = tokio::spawn(async move { whole(&context, request, source).await });
+    let task = selvedge_proto::spawn(async move { whole(&context, request, source).await });
     let enrolled = task.await.map_err(|error| Problem::internal(&error))??;
     Ok((StatusCode::CREATED, Json(enrolled)).into_response())
 }

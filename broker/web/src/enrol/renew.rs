@@ -72,7 +72,7 @@ async fn brokers_for(context: Arc<Context>, claim: Claim, source: SocketAddr) ->
     let peer = returning::identify(&context, &claim.request, Some(&claim))?;
     let state = context.cluster.linearizable(FRESH_WAIT).await?;
     // A change must get its audit record even if the caller disconnects.
-    let task = tokio::spawn({
+    let task = selvedge_proto::spawn({
         let (context, state) = (context.clone(), state.clone());
         async move { returning::admit(&context, &state, &claim, &peer, source).await }
     });
@@ -89,7 +89,7 @@ async fn renew(State(context): State<Arc<Context>>, request: Request) -> Result<
     let source = limit(&context, &request)?;
     let Input(renewal) = <Input<Renewal> as axum::extract::FromRequest<_>>::from_request(request, &context).await?;
     // Runs to completion even if the caller disconnects.
-    let task = tokio::spawn(async move { whole(&context, &renewal, source).await });
+    let task = selvedge_proto::spawn(async move { whole(&context, &renewal, source).await });
     let renewed = task.await.map_err(|error| Problem::internal(&error))??;
     Ok((StatusCode::CREATED, Json(renewed)).into_response())
 }

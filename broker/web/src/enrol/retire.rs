@@ -26,7 +26,7 @@ pub(crate) async fn retire(State(context): State<Arc<Context>>, request: Request
     let source = limit::limit(&context, &request)?;
     let Input(claim) = <Input<Claim> as axum::extract::FromRequest<_>>::from_request(request, &context).await?;
     // Runs to completion even if the caller disconnects.
-    let task = tokio::spawn(async move { remove(&context, &claim, source).await });
+    let task = selvedge_proto::spawn(async move { remove(&context, &claim, source).await });
     task.await.map_err(|error| Problem::internal(&error))??;
     Ok(StatusCode::NO_CONTENT)
 }

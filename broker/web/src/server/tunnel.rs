@@ -45,7 +45,7 @@ impl Tunnels {
             super::listener::refused("websockets");
             return Some(StatusCode::SERVICE_UNAVAILABLE.into_response());
         };
-        tokio::spawn(async move {
+        selvedge_proto::spawn(async move {
             match websocket::accept(upgrade, places).await.and_then(tokio::net::TcpStream::into_std) {
                 // If too many are waiting, it is closed.
                 Ok(stream) => drop(listener.try_send((stream, source))),

@@ -122,7 +122,7 @@ async fn tail(client: &Client, follow: bool, lines: u64) -> anyhow::Result<ExitC
     let (mut recent, mut open, mut failed) = (BTreeMap::new(), brokers.len(), 0);
     for one in brokers {
         let sender = sender.clone();
-        tokio::spawn(async move {
+        selvedge_proto::spawn(async move {
             let result = follow_one(&one, follow, lines, &sender).await;
             // The receiver may have stopped printing.
             let _ = sender.send(Err((one.name(), result))).await;

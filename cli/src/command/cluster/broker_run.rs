@@ -39,7 +39,7 @@ pub async fn run(of: OfBroker, global: &Global) -> anyhow::Result<ExitCode> {
         ))
     })?;
     let reload = started.reload();
-    tokio::spawn(async move {
+    selvedge_proto::spawn(async move {
         while hangup.recv().await.is_some() {
             let reload = reload.clone();
             // The reload logs its own result.

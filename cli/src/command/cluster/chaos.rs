@@ -111,7 +111,7 @@ async fn run_all(args: Run) -> anyhow::Result<ExitCode> {
     let stop = CancellationToken::new();
     let (mut interrupt, mut terminate, stopping) =
         (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?, stop.clone());
-    tokio::spawn(async move {
+    selvedge_proto::spawn(async move {
         tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {} }
         stopping.cancel();
     });

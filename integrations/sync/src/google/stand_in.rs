@@ -64,7 +64,7 @@ impl StandIn {
         }));
         let routes = Router::new().route("/token", post(token)).route("/admin/directory/v1/{*path}", get(list));
         let routes: Router = routes.with_state(workspace.clone());
-        tokio::spawn(async move { axum::serve(listener, routes).await });
+        selvedge_proto::spawn(async move { axum::serve(listener, routes).await });
         Self { workspace, dir, url }
     }
 

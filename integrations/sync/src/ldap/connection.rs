@@ -40,7 +40,7 @@ impl Connection {
             .await
             .map_err(|cause| Error::Connect { url: url.to_owned(), cause: Box::new(cause) })?;
         // The driver ends when `ldap` is dropped. If it fails, so does every request.
-        tokio::spawn(driver.drive());
+        selvedge_proto::spawn(driver.drive());
         let explain = RawControl { ctype: PASSWORD_POLICY.to_owned(), crit: false, val: None };
         let result =
             ldap.with_timeout(CONNECT_TIMEOUT).with_controls(explain).simple_bind(&settings.bind_dn, &password).await?;

@@ -33,7 +33,7 @@ const QUEUE_BYTES: usize = 4 << 20;
 /// Makes SIGUSR2, the unit's `RestartKillSignal`, announce a restart. Without systemd, that signal only drains.
 pub fn follow_restarts(signals: Signals) -> io::Result<()> {
     let mut restarts = signal(SignalKind::user_defined2())?;
-    tokio::spawn(async move {
+    selvedge_proto::spawn(async move {
         if restarts.recv().await.is_some() {
             if std::env::var_os("NOTIFY_SOCKET").is_some() {
                 signals.restart.cancel();

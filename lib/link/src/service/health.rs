@@ -55,7 +55,7 @@ pub(super) async fn serve(
             response.headers_mut().insert("content-type", hyper::header::HeaderValue::from_static("text/plain"));
             async { Ok::<_, Infallible>(response) }
         });
-        tokio::spawn(async move {
+        selvedge_proto::spawn(async move {
             // A caller that misbehaves misses only its own response.
             let _ = timeout(
                 TIMEOUT,

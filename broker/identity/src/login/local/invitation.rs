@@ -134,7 +134,7 @@ pub(super) async fn accept(
         );
     }
     // The account must get its audit record even if the browser disconnects.
-    let task = tokio::spawn(create(context, source, headers, user, accept));
+    let task = selvedge_proto::spawn(create(context, source, headers, user, accept));
     task.await.map_err(|error| selvedge_broker_context::Problem::internal(&error))?
 }
 

@@ -73,7 +73,7 @@ pub(in crate::login) async fn confirm(
     Form(entered): Form<Entered>,
 ) -> Result<Response, Response> {
     // The change must get its audit record and its mail even if the browser disconnects.
-    let task = tokio::spawn(async move { commit(&context, &own, &entered).await });
+    let task = selvedge_proto::spawn(async move { commit(&context, &own, &entered).await });
     task.await.map_err(|error| failed(Problem::internal(&error)))?.map_err(failed)
 }
 

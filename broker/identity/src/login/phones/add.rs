@@ -109,7 +109,7 @@ pub(super) async fn submit(
         return form(&context, &pending, &error.to_string());
     }
     // The change must get its audit record even if the browser disconnects.
-    let task = tokio::spawn(async move {
+    let task = selvedge_proto::spawn(async move {
         add(&context, pending, entered)
             .await
             .unwrap_or_else(|problem| refused(REFUSED, problem).page(&context, &request))

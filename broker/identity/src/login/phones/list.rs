@@ -75,7 +75,7 @@ pub(super) async fn remove(
 ) -> Result<Redirect, Response> {
     if own.state.by_id::<Device>(chosen.device).is_some_and(|device| device.user == own.user.id && is_listed(&device)) {
         // The change must get its audit record even if the browser disconnects.
-        let task = tokio::spawn(async move { retire(&context, &own, Subject::Device(chosen.device)).await });
+        let task = selvedge_proto::spawn(async move { retire(&context, &own, Subject::Device(chosen.device)).await });
         task.await.map_err(|error| failed(Problem::internal(&error)))?.map_err(failed)?;
     }
     Ok(Redirect::to(account::PATH))

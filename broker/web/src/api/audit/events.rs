@@ -212,7 +212,7 @@ where
     let gone = sender.clone();
     let produced = produce(Lines(sender));
     let ended = until_ended(context.clone(), caller.clone());
-    tokio::spawn(async move {
+    selvedge_proto::spawn(async move {
         let _place = place;
         let end = tokio::select! {
             biased;

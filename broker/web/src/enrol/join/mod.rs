@@ -61,7 +61,7 @@ async fn join(
 async fn to_the_end<T: Send + 'static>(
     work: impl Future<Output = Result<T, Problem>> + Send + 'static,
 ) -> Result<T, Problem> {
-    tokio::spawn(work).await.map_err(|error| Problem::internal(&error))?
+    selvedge_proto::spawn(work).await.map_err(|error| Problem::internal(&error))?
 }
 
 async fn certify(context: &Context, request: &JoinRequest, source: SocketAddr) -> Result<Joined, Problem> {

@@ -94,7 +94,9 @@ async fn run(
     }
     progress.step("saving all users in one transaction", 0);
     // The mail must be sent even if the caller disconnects.
-    tokio::spawn(commit(context, caller, wanted, action, plan)).await.map_err(|error| Problem::internal(&error))?
+    selvedge_proto::spawn(commit(context, caller, wanted, action, plan))
+        .await
+        .map_err(|error| Problem::internal(&error))?
 }
 
 async fn commit(
