@@ -95,12 +95,12 @@ impl Show {
     }
 }
 
-pub async fn find<T: Named>(client: &Client, name: &str) -> anyhow::Result<Verbatim<T>> {
+pub(crate) async fn find<T: Named>(client: &Client, name: &str) -> anyhow::Result<Verbatim<T>> {
     choose(matching(client, name, &[]).await?, name)
 }
 
 /// The ID that a name stands for. An ID is returned as it is, which needs no permission to list.
-pub async fn id<T: Named>(client: &Client, name: &str, query: Query<'_>) -> anyhow::Result<String> {
+pub(crate) async fn id<T: Named>(client: &Client, name: &str, query: Query<'_>) -> anyhow::Result<String> {
     if name.parse::<Id>().is_ok() {
         return Ok(name.to_owned());
     }
@@ -108,7 +108,11 @@ pub async fn id<T: Named>(client: &Client, name: &str, query: Query<'_>) -> anyh
 }
 
 /// The row with this ID, or all rows with this name. Users name their devices, so a name never passes for an ID.
-pub async fn matching<T: Named>(client: &Client, name: &str, query: Query<'_>) -> anyhow::Result<Vec<Verbatim<T>>> {
+pub(crate) async fn matching<T: Named>(
+    client: &Client,
+    name: &str,
+    query: Query<'_>,
+) -> anyhow::Result<Vec<Verbatim<T>>> {
     let mut answer: BTreeMap<String, Value> = client.read(&format!("/api/v1/{}", T::ROUTE), query).await?;
     let rows = answer.remove(T::FIELD).and_then(|rows| serde_json::from_value(rows).ok());
     let mut rows: Vec<Verbatim<T>> = rows.context("cannot read the broker's response")?;
@@ -118,18 +122,18 @@ pub async fn matching<T: Named>(client: &Client, name: &str, query: Query<'_>) -
 }
 
 /// Finds a user by ID, `NAME` or `DIRECTORY/NAME`.
-pub async fn user(client: &Client, name: &str) -> anyhow::Result<Verbatim<UserView>> {
+pub(crate) async fn user(client: &Client, name: &str) -> anyhow::Result<Verbatim<UserView>> {
     let mut answer: Verbatim<UserList> = client.read("/api/v1/users", &[("id", name.to_owned())]).await?;
     answer.take_rows().pop().with_context(|| format!("user `{name}` not found: see `selvedge user list`"))
 }
 
 /// Finds a group by ID, `NAME` or `DIRECTORY/NAME`.
-pub async fn group(client: &Client, name: &str) -> anyhow::Result<Verbatim<GroupView>> {
+pub(crate) async fn group(client: &Client, name: &str) -> anyhow::Result<Verbatim<GroupView>> {
     choose(groups(client, name).await?, name)
 }
 
 /// All groups that a name may stand for.
-pub async fn groups(client: &Client, name: &str) -> anyhow::Result<Vec<Verbatim<GroupView>>> {
+pub(crate) async fn groups(client: &Client, name: &str) -> anyhow::Result<Vec<Verbatim<GroupView>>> {
     let is_id = name.parse::<Id>().is_ok();
     let (directory, bare) = name.split_once('/').unwrap_or(("", name));
     let query = [("name", if is_id { "" } else { bare }.to_owned())];

@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use futures::Stream;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use selvedge_domain::command::InitCluster;
 use selvedge_domain::decide::VERSION;
@@ -103,7 +104,7 @@ impl Cluster {
         metrics::describe();
         let caller = tokio::runtime::Handle::current();
         let runtime = options.runtime.clone().unwrap_or_else(|| caller.clone());
-        let started = runtime.spawn(async move { start(options, log, state, room).await });
+        let started = runtime.spawn(boxed_start(options, log, state, room));
         let core = started.await.map_err(|_| Error::Raft("startup panicked".to_owned()))??;
         // A hung disk may block Raft's only thread.
         core.jobs.start(Job::vital("disk-watchdog", watchdog::watch_writes(core.clone())).ending_itself());
@@ -408,6 +409,17 @@ impl Cluster {
         // Fails only together with the runtime.
         let _ = stopped.await;
     }
+}
+
+/// An `async fn` is compiled in each crate that awaits it, and this one contains most of openraft.
+#[inline(never)]
+fn boxed_start(
+    options: Options,
+    log: Arc<dyn Engine>,
+    state: Arc<dyn Engine>,
+    room: Option<Arc<Room>>,
+) -> BoxFuture<'static, Result<Arc<Core>, Error>> {
+    Box::pin(start(options, log, state, room))
 }
 
 async fn start(

@@ -32,7 +32,7 @@ use people::{delegation, directory, group, keys, login, request, user};
 use policy::{app, apply, discover, explain, import, revision, suggest};
 
 /// Runs the command from the command line.
-pub async fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let global = args.global.with_environment()?;
     match args.command {
         #[cfg(feature = "broker")]
@@ -194,7 +194,7 @@ pub fn warn(what: impl std::fmt::Display) {
 }
 
 /// Fetches all pages of a list and joins them. `next` says where the page after one starts.
-pub async fn pages<T: List + DeserializeOwned>(
+pub(crate) async fn pages<T: List + DeserializeOwned>(
     client: &Client,
     path: &str,
     query: &[(&str, String)],

@@ -39,7 +39,7 @@ struct ClusterStatus {
 }
 
 /// Prints what is known even if one part fails, since that is when people ask.
-pub async fn status(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn status(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
     let services = install::installed();
     let cluster = async {
         match global.selected_context()? {
@@ -70,7 +70,7 @@ pub async fn status(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
     cluster.and(client).map(|_| ExitCode::SUCCESS)
 }
 
-pub async fn whoami(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn whoami(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
     let admin: Option<CallerView> = match global.selected_context()? {
         Some(_) => match super::client(global)?.read("/api/v1/whoami", &[]).await {
             Err(error) if error.is_not_found() => anyhow::bail!("the broker is too old for `whoami`: upgrade it"),

@@ -161,7 +161,7 @@ impl Join {
     }
 }
 
-pub async fn join(args: Join) -> anyhow::Result<ExitCode> {
+pub(crate) async fn join(args: Join) -> anyhow::Result<ExitCode> {
     let text = match (&args.token, &args.token_file) {
         (Some(token), None) => token.clone(),
         (None, Some(path)) => {

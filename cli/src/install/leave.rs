@@ -34,7 +34,7 @@ pub struct Leave {
     force: bool,
 }
 
-pub async fn leave(args: Leave) -> anyhow::Result<ExitCode> {
+pub(crate) async fn leave(args: Leave) -> anyhow::Result<ExitCode> {
     if let Some(dir) = &args.state {
         return give_up(dir, args.force).await.map(|()| ExitCode::SUCCESS);
     }
@@ -52,7 +52,7 @@ pub async fn leave(args: Leave) -> anyhow::Result<ExitCode> {
 }
 
 /// Removes the entry of the identity that `new` has replaced, if any. The new one works even if that fails.
-pub async fn retire_replaced(former: Option<Retirement>, new: &State) {
+pub(crate) async fn retire_replaced(former: Option<Retirement>, new: &State) {
     let Some(former) = former.filter(|former| former.state.secret_sha256 != new.secret_sha256) else { return };
     let State { kind, name, id, .. } = &former.state;
     match former.send(&new.web).await {

@@ -28,15 +28,15 @@ pub mod update;
 #[cfg(feature = "broker")]
 mod welcome;
 
-pub use join::{Join, join};
-pub use leave::{Leave, leave, retire_replaced};
+pub(crate) use join::{Join, join};
+pub(crate) use leave::{Leave, leave, retire_replaced};
 #[cfg(feature = "broker")]
 pub use service::{broker_uid, machine_services};
 pub use service::{enrolled_dirs, installed};
 #[cfg(feature = "broker")]
 pub use set_aside::SetAside;
 #[cfg(feature = "broker")]
-pub use setup::{Setup, setup};
+pub(crate) use setup::{Setup, setup};
 pub use token::JoinToken;
 
 /// Where `setup` and `join` write a broker's configuration.

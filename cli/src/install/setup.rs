@@ -91,7 +91,7 @@ pub struct Setup {
     pub(super) certificate: Certificate,
 }
 
-pub async fn setup(args: Setup) -> anyhow::Result<ExitCode> {
+pub(crate) async fn setup(args: Setup) -> anyhow::Result<ExitCode> {
     ensure!(
         !args.owner.is_empty() && args.owner.trim() == args.owner && !args.owner.contains('/'),
         "`--owner` must be a user name, without `/`"

@@ -13,6 +13,7 @@ mod leads;
 mod listener;
 mod made;
 mod names;
+mod openapi;
 mod overload;
 mod phone_access;
 mod phone_pages;

@@ -29,7 +29,7 @@ pub struct Args {
     period: String,
 }
 
-pub async fn run(client: &Client, args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(client: &Client, args: Args) -> anyhow::Result<ExitCode> {
     let Args { app, connector, user, workload, period } = args;
     let given = [
         ("application", crate::command::policy::app::target::name(client, app).await?),

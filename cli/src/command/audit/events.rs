@@ -28,7 +28,7 @@ pub struct Args {
     from: Option<String>,
 }
 
-pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
     let client = crate::command::client(global)?;
     let stop = shutdown::on_signal()?;
     tokio::select! {

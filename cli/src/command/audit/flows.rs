@@ -29,7 +29,7 @@ pub struct Flows {
     unpermitted: bool,
 }
 
-pub async fn run(args: Flows, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(args: Flows, global: &Global) -> anyhow::Result<ExitCode> {
     let mut answer: Verbatim<FlowMap> =
         crate::command::client(global)?.ask("/api/v1/flows", &Since { since_ms: args.since }).await?;
     let is_wanted = |flow: &Edge| {

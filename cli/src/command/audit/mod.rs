@@ -67,7 +67,7 @@ pub enum Command {
     Verify(Verify),
 }
 
-pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
         Command::Tail { follow, lines } => tail(&super::client(global)?, follow, lines).await,
         Command::Show { streams: true, .. } => streams(&super::client(global)?).await,

@@ -47,7 +47,7 @@ pub struct Query {
     output: Option<String>,
 }
 
-pub async fn run(client: &Client, query: Query) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(client: &Client, query: Query) -> anyhow::Result<ExitCode> {
     let mut parameters = vec![("since_ms", query.since.to_string())];
     parameters.extend(query.until.map(|until| ("until_ms", until.to_string())));
     let given = [

@@ -43,7 +43,7 @@ pub struct Rejected {
     name: String,
 }
 
-pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     let client = crate::command::client(global)?;
     match command {
         Command::List => list(&client).await,

@@ -48,7 +48,7 @@ enum Format {
     Signed,
 }
 
-pub async fn run(client: &Client, args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(client: &Client, args: Args) -> anyhow::Result<ExitCode> {
     let app = crate::command::policy::app::target::name(client, args.app).await?;
     let subject = app.map(ReviewSubject::Application).or(args.user.map(ReviewSubject::User));
     let signed: Verbatim<SignedReview> = client.ask("/api/v1/review", &subject).await?;

@@ -19,7 +19,7 @@ pub fn installed_journal() -> anyhow::Result<PathBuf> {
     Ok(selvedge_broker::config::Config::load(file)?.data_dir.join("audit"))
 }
 
-pub async fn run(dir: PathBuf) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(dir: PathBuf) -> anyhow::Result<ExitCode> {
     crate::hint::check_access(&dir)?;
     anyhow::ensure!(dir.is_dir(), "`{}` is not a directory", dir.display());
     let inside = dir.join("audit");

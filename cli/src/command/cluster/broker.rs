@@ -51,7 +51,7 @@ enum Command {
     Run(OfBroker),
 }
 
-pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
     let command = args.command;
     #[cfg(feature = "broker")]
     let command = match (command, args.config) {

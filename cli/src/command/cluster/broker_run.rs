@@ -10,7 +10,7 @@ use super::config::OfBroker;
 use crate::args::Global;
 use crate::{output, shutdown, telemetry};
 
-pub async fn run(of: OfBroker, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(of: OfBroker, global: &Global) -> anyhow::Result<ExitCode> {
     crate::allocator::avoid_huge_pages();
     let sources = of.sources(global);
     let loaded = of.load(global)?;

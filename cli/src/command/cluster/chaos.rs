@@ -58,7 +58,7 @@ pub struct Run {
     proxies: bool,
 }
 
-pub async fn run(command: Command) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Run(args) => return run_all(args).await,
         Command::Inside { dir } => match sandbox::serve(&dir).await? {},

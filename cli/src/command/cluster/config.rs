@@ -110,7 +110,7 @@ impl Flags {
     }
 }
 
-pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     let (Command::Check { of, .. } | Command::Show { of, .. } | Command::Reload { of, .. }) = &command;
     hint::check_access(&of.file)?;
     match command {

@@ -20,7 +20,7 @@ pub struct Args {
     quiet: bool,
 }
 
-pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
     let report = examine(&args.of, global).await?;
     let (warnings, errors) = (report.count(Level::Warning), report.count(Level::Error));
     if output::is_json() {

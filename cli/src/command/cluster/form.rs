@@ -51,7 +51,7 @@ pub struct Form {
     roles: String,
 }
 
-pub async fn run(args: Form, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(args: Form, global: &Global) -> anyhow::Result<ExitCode> {
     let config = args.of.load(global)?.config;
     make_private(&config.data_dir).with_context(|| format!("cannot restrict `{}`", config.data_dir.display()))?;
     if node::pin(&config)?.is_some() && node::unshown_owner_token(&config)?.is_none() {

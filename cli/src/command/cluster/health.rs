@@ -15,7 +15,7 @@ use crate::{NO, output};
 /// Findings of one kind that are printed, so that thousands do not hide the others.
 const PRINTED_MAX: usize = 20;
 
-pub async fn run(global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(global: &Global) -> anyhow::Result<ExitCode> {
     let (findings, notes) = collect(&crate::command::client(global)?).await?;
     if output::is_json() {
         output::json(&json!({ "healthy": findings.is_empty(), "findings": findings, "notes": notes }))?;

@@ -121,7 +121,7 @@ pub fn save_root_key(made: &Initialised, path: &Path) -> anyhow::Result<()> {
     Err(error).with_context(|| format!("cannot write `{}`; the root key was printed instead", path.display()))
 }
 
-pub async fn join(args: Join, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn join(args: Join, global: &Global) -> anyhow::Result<ExitCode> {
     let config = args.of.load(global)?.config;
     let token = selvedge_client::terminal::prompt::secret(&args.token)?;
     let (node, anchors) = join_with(&config, &token, &args.via).await?;
@@ -137,7 +137,7 @@ pub async fn join(args: Join, global: &Global) -> anyhow::Result<ExitCode> {
 }
 
 /// Presents a join token to an issuer and stores the response. Repeating the request returns the same response.
-pub async fn join_with(config: &Valid<Config>, token: &str, via: &str) -> anyhow::Result<(u64, Anchors)> {
+pub(crate) async fn join_with(config: &Valid<Config>, token: &str, via: &str) -> anyhow::Result<(u64, Anchors)> {
     let secret = Secret::parse(token)?;
     let request = node::join_request(config)?;
     let broker = Some((request.node, config.host.as_str()));
@@ -163,7 +163,7 @@ pub async fn join_with(config: &Valid<Config>, token: &str, via: &str) -> anyhow
 }
 
 /// Joins the new broker, promotes it and removes the old one. Skips steps that are already done.
-pub async fn replace(args: Replace, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn replace(args: Replace, global: &Global) -> anyhow::Result<ExitCode> {
     let client = crate::command::client(global)?;
     let view: ClusterView = client.read("/api/v1/cluster", &[]).await?;
     let here = args.config.as_deref().map(Config::load).transpose()?.map(|config| node::member(&config)).transpose()?;

@@ -209,7 +209,7 @@ pub struct RemoveBroker {
     wait: Wait,
 }
 
-pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
         #[cfg(feature = "broker")]
         Command::Init(init) => return member::init(init, global),

@@ -41,7 +41,7 @@ pub struct Set {
     change: Change,
 }
 
-pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     let client = crate::command::client(global)?;
     let mut list = object::list(&client, Kind::Organisation).await?;
     let stored = list.objects.pop();

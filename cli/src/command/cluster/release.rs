@@ -46,7 +46,7 @@ pub struct SetTime {
     time: jiff::Timestamp,
 }
 
-pub async fn release(args: Release, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn release(args: Release, global: &Global) -> anyhow::Result<ExitCode> {
     let Release { device, workload, connector, gateway, agent, portal, everything } = args;
     let named = [
         ("device", device),
@@ -63,7 +63,7 @@ pub async fn release(args: Release, global: &Global) -> anyhow::Result<ExitCode>
     crate::command::changed(&answer, "released")
 }
 
-pub async fn set_time(args: SetTime, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn set_time(args: SetTime, global: &Global) -> anyhow::Result<ExitCode> {
     let time_ms = u64::try_from(args.time.as_millisecond()).context("the time is before 1970")?;
     let body = NewTime { time_ms };
     let answer =

@@ -38,7 +38,7 @@ pub struct RewindTime {
     of: OfBroker,
 }
 
-pub async fn recover_owner(args: RecoverOwner, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn recover_owner(args: RecoverOwner, global: &Global) -> anyhow::Result<ExitCode> {
     let owner = args.owner.as_str();
     ensure!(
         !owner.is_empty() && owner.trim() == owner && !owner.contains('/'),
@@ -92,7 +92,7 @@ pub(crate) fn save_context(mut stored: Contexts, host: &str, context: Context) -
     Ok(name)
 }
 
-pub async fn rewind_time(args: RewindTime, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn rewind_time(args: RewindTime, global: &Global) -> anyhow::Result<ExitCode> {
     let config = args.of.load(global)?.config;
     if args.finalise {
         local::finalise(&config.data_dir).await?;

@@ -77,7 +77,7 @@ struct Common {
     token_out: Option<PathBuf>,
 }
 
-pub async fn snapshot(command: Snapshot, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn snapshot(command: Snapshot, global: &Global) -> anyhow::Result<ExitCode> {
     let (head, file) = match command {
         Snapshot::Save { file, of } => {
             let data_dir = of.load(global)?.config.data_dir.clone();
@@ -117,7 +117,7 @@ pub async fn snapshot(command: Snapshot, global: &Global) -> anyhow::Result<Exit
     Ok(ExitCode::SUCCESS)
 }
 
-pub async fn restore(args: Restore, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn restore(args: Restore, global: &Global) -> anyhow::Result<ExitCode> {
     let Restore { of, from, recovery_key, issuer, common } = args;
     if let Some(key) = recovery_key {
         let (_dir, backup) = super::backup::recovery::unpack(&from, &key)?;
@@ -126,7 +126,7 @@ pub async fn restore(args: Restore, global: &Global) -> anyhow::Result<ExitCode>
     begin(&of, RestoreFrom::Snapshot(from), issuer, common, global).await
 }
 
-pub async fn recover(args: Recover, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn recover(args: Recover, global: &Global) -> anyhow::Result<ExitCode> {
     let Recover { of, from, rolled_back, issuer, common } = args;
     if rolled_back {
         let config = of.load(global)?.config;

@@ -125,7 +125,7 @@ impl Subject {
     }
 }
 
-pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
         Command::Run(file) => return super::service::agent(&file.config, global).await,
         Command::Enrol(args) => return connector::enrol(args, EnrolKind::Agent).await,

@@ -78,7 +78,7 @@ pub struct Run {
     pub config: PathBuf,
 }
 
-pub async fn enrol(args: Enrol, kind: EnrolKind) -> anyhow::Result<ExitCode> {
+pub(crate) async fn enrol(args: Enrol, kind: EnrolKind) -> anyhow::Result<ExitCode> {
     let secret = selvedge_client::terminal::prompt::secret(&args.secret)?;
     let former = Retirement::sign(&args.state).ok();
     let state = selvedge_client::command::enrol_at(args.web, &secret, kind, args.name, &args.state).await?;
@@ -87,7 +87,7 @@ pub async fn enrol(args: Enrol, kind: EnrolKind) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
         Command::Run(args) => super::service::connector(&args.config, global).await,
         Command::Enrol(args) => enrol(args, EnrolKind::Connector).await,

@@ -41,7 +41,7 @@ pub enum Command {
     Report(super::report::Report),
 }
 
-pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
         Command::List { user } => list(user, global).await,
         Command::Show(show) => show.run::<DeviceView>(global).await,

@@ -47,7 +47,7 @@ pub struct File {
     pub config: PathBuf,
 }
 
-pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
         Command::Run(file) => return super::service::gateway(&file.config, global).await,
         Command::Enrol(args) => return connector::enrol(args, EnrolKind::Gateway).await,

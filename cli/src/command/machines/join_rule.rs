@@ -27,7 +27,7 @@ pub enum Command {
     Delete(object::Delete),
 }
 
-pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
         Command::List { name } => list(name, global).await,
         Command::Show(show) => show.run::<JoinRuleView>(global).await,

@@ -57,7 +57,7 @@ pub struct Publish {
     health: Option<SocketAddr>,
 }
 
-pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
         Command::Publish(Publish { join, namespace, health }) => {
             let options =

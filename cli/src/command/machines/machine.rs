@@ -51,7 +51,7 @@ pub struct Create {
 }
 
 /// Prints a join token, with the command for the new machine.
-pub async fn create(kind: Kind, args: Create, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn create(kind: Kind, args: Create, global: &Global) -> anyhow::Result<ExitCode> {
     let Create { name, group, uses, life, replace } = args;
     let replaced = match name.as_deref().filter(|_| replace) {
         Some(name) => Some(id_of(kind, name, global).await?),
@@ -85,7 +85,7 @@ async fn id_of(kind: Kind, name: &str, global: &Global) -> anyhow::Result<String
 }
 
 /// Revokes and deletes a machine that another one replaces.
-pub async fn remove(kind: Kind, id: String, client: Client) -> anyhow::Result<()> {
+pub(crate) async fn remove(kind: Kind, id: String, client: Client) -> anyhow::Result<()> {
     let noun = kind.name();
     let enforcing = if kind == Kind::Agent { enforcing_agent(&client, &id).await? } else { None };
     let body = Revoke { subject: format!("{noun}/{id}") };
@@ -123,7 +123,7 @@ async fn enforcing_agent(client: &Client, id: &str) -> anyhow::Result<Option<Age
 }
 
 /// The only connector group, portal group or site that a machine could join.
-pub async fn default_target(kind: Kind, option: &str, global: &Global) -> anyhow::Result<String> {
+pub(crate) async fn default_target(kind: Kind, option: &str, global: &Global) -> anyhow::Result<String> {
     let kind = match kind {
         Kind::Connector => spec::Kind::ConnectorGroup,
         Kind::Portal => spec::Kind::PortalGroup,
@@ -139,7 +139,7 @@ pub async fn default_target(kind: Kind, option: &str, global: &Global) -> anyhow
 }
 
 /// Deletes a machine or workload, which must be revoked unless `force` is set.
-pub async fn delete<T: Named>(kind: Kind, mut args: Delete, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn delete<T: Named>(kind: Kind, mut args: Delete, global: &Global) -> anyhow::Result<ExitCode> {
     let client = crate::command::client(global)?;
     let noun = kind.name();
     let named = lookup::matching::<T>(&client, &args.name, &[]).await?;

@@ -55,12 +55,12 @@ pub struct File {
     pub config: PathBuf,
 }
 
-pub async fn attach(dir: Option<PathBuf>, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn attach(dir: Option<PathBuf>, global: &Global) -> anyhow::Result<ExitCode> {
     let file = crate::install::container::configure_built_in_portal(dir)?;
     super::service::portal(&file, global).await
 }
 
-pub async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn other(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
         Command::Run(file) => return super::service::portal(&file.config, global).await,
         Command::Attach { dir } => return attach(dir, global).await,

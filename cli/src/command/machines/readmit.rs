@@ -23,7 +23,7 @@ pub struct Readmit {
     reject: bool,
 }
 
-pub async fn run(args: Readmit, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(args: Readmit, global: &Global) -> anyhow::Result<ExitCode> {
     let Readmit { request, target, reject } = args;
     let client = crate::command::client(global)?;
     let Some(request) = request else {

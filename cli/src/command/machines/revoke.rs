@@ -20,7 +20,7 @@ pub struct Args {
     pub which: Which,
 }
 
-pub async fn run(kind: Kind, which: Which, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(kind: Kind, which: Which, global: &Global) -> anyhow::Result<ExitCode> {
     let body = Revoke { subject: format!("{}/{}", kind.name(), which.name) };
     let client = crate::command::client(global)?;
     let answer = client.change(Method::POST, "/api/v1/revoke", &body, which.wait).await?;

@@ -11,19 +11,19 @@ use tracing::level_filters::LevelFilter;
 use crate::args::Global;
 use crate::shutdown;
 
-pub async fn connector(config: &Path, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn connector(config: &Path, global: &Global) -> anyhow::Result<ExitCode> {
     run("selvedge-connector", selvedge_connector::run, config, global).await
 }
 
-pub async fn gateway(config: &Path, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn gateway(config: &Path, global: &Global) -> anyhow::Result<ExitCode> {
     run("selvedge-gateway", selvedge_gateway::run, config, global).await
 }
 
-pub async fn agent(config: &Path, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn agent(config: &Path, global: &Global) -> anyhow::Result<ExitCode> {
     run("selvedge-agent", selvedge_agent::run, config, global).await
 }
 
-pub async fn portal(config: &Path, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn portal(config: &Path, global: &Global) -> anyhow::Result<ExitCode> {
     run("selvedge-portal", selvedge_portal::run, config, global).await
 }
 

@@ -40,7 +40,7 @@ pub enum Command {
     },
 }
 
-pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     let client = crate::command::client(global)?;
     match command {
         Command::List { user, app } => list(&client, user, app).await,

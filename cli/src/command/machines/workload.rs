@@ -35,7 +35,7 @@ pub enum Command {
     Enrol(Box<Enrol>),
 }
 
-pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
         Command::Enrol(args) => selvedge_client::command::enrol(*args, true).await,
         Command::Show(show) => show.run::<WorkloadView>(global).await,

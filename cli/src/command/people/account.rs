@@ -93,7 +93,7 @@ pub struct Invitation {
     no_mail: bool,
 }
 
-pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
         Command::Create { name, members_of, group, display_name, expires, invitation } => {
             let Invitation { owner, life, no_mail } = invitation;

@@ -61,7 +61,7 @@ pub struct Settings {
     change: object::Change,
 }
 
-pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
         Command::List => list(&crate::command::client(global)?).await.map(|()| ExitCode::SUCCESS),
         Command::Show(args) => object::show(Kind::Delegation, args, global).await,
@@ -72,7 +72,7 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
 }
 
 /// The delegation in which the caller creates applications; none unless they are a team lead.
-pub async fn of_caller(client: &Client, app_group: Option<&str>) -> anyhow::Result<Option<Delegation>> {
+pub(crate) async fn of_caller(client: &Client, app_group: Option<&str>) -> anyhow::Result<Option<Delegation>> {
     let groups = led_groups(client).await?;
     if groups.is_empty() {
         return Ok(None);
@@ -86,7 +86,7 @@ pub async fn of_caller(client: &Client, app_group: Option<&str>) -> anyhow::Resu
 }
 
 /// The application groups to which the caller's changes are limited.
-pub async fn led_groups(client: &Client) -> anyhow::Result<Vec<String>> {
+pub(crate) async fn led_groups(client: &Client) -> anyhow::Result<Vec<String>> {
     match client.read::<CallerView>("/api/v1/whoami", &[]).await {
         // Brokers without this route have no delegations either.
         Err(error) if error.is_not_found() => Ok(Vec::new()),

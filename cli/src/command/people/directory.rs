@@ -91,7 +91,7 @@ async fn show(client: &Client, args: Show) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     let client = || crate::command::client(global);
     match command {
         Command::Sync(args) => Box::pin(args.run()).await,

@@ -79,7 +79,7 @@ impl Confirm {
     }
 }
 
-pub async fn forget(client: &Client, directory: Show) -> anyhow::Result<ExitCode> {
+pub(crate) async fn forget(client: &Client, directory: Show) -> anyhow::Result<ExitCode> {
     let path = route(client, &directory.name).await?;
     let answer = client.change(Method::DELETE, &path, &(), Wait::Committed).await?;
     changed(&answer, "stopped expecting a sync")

@@ -79,7 +79,7 @@ pub enum GroupRole {
     Admin,
 }
 
-pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     let client = crate::command::client(global)?;
     match command {
         Command::List(filter) => list(&client, filter).await,

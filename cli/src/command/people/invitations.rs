@@ -69,7 +69,7 @@ pub struct Delivery {
     pub life: Duration,
 }
 
-pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
         Command::Import { file, group, delivery } => {
             let list = read(&file).with_context(|| format!("cannot read `{}`", file.display()))?;
@@ -81,12 +81,12 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
     }
 }
 
-pub async fn resend(users: UserResend, delivery: Delivery, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn resend(users: UserResend, delivery: Delivery, global: &Global) -> anyhow::Result<ExitCode> {
     let body = UserResend { life_s: Some(delivery.life.as_secs()), no_mail: delivery.no_mail, ..users };
     invite("/api/v1/users/resend", UserResend { dry_run: true, ..body.clone() }, body, delivery, global).await
 }
 
-pub async fn import(
+pub(crate) async fn import(
     list: String,
     groups: Vec<String>,
     delivery: Delivery,

@@ -79,7 +79,7 @@ pub enum Token {
     },
 }
 
-pub async fn token(command: Token, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn token(command: Token, global: &Global) -> anyhow::Result<ExitCode> {
     let client = crate::command::client(global)?;
     match command {
         Token::Create { name, role, life, source } => {
@@ -219,7 +219,7 @@ pub enum Key {
     },
 }
 
-pub async fn key(command: Key, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn key(command: Key, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
         Key::Create { kind, mut target, name, uses, life, ephemeral } => {
             if target.is_empty() && kind != Kind::Broker {
@@ -269,7 +269,7 @@ pub enum Code {
     },
 }
 
-pub async fn code(command: Code, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn code(command: Code, global: &Global) -> anyhow::Result<ExitCode> {
     let Code::Create { user, life } = command;
     create(NewKey { kind: Kind::Device, target: user, name: None, uses: 1, life, ephemeral: false }, None, global).await
 }

@@ -29,7 +29,7 @@ pub struct Login {
     pin: Option<Pin>,
 }
 
-pub async fn login(args: Login, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn login(args: Login, global: &Global) -> anyhow::Result<ExitCode> {
     let mut stored = Contexts::load()?;
     let server = match args.server {
         Some(text) => Server::parse(&text, args.pin)?,
@@ -85,7 +85,7 @@ fn name_for(stored: &Contexts, cluster: &str) -> String {
 #[derive(Debug, clap::Args)]
 pub struct Logout {}
 
-pub async fn logout(_: Logout, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn logout(_: Logout, global: &Global) -> anyhow::Result<ExitCode> {
     let mut stored = Contexts::load()?;
     let name = global.context.clone().or(stored.current.clone()).context("no cluster selected")?;
     let context = stored.contexts.get(&name).with_context(|| format!("context `{name}` not found"))?.clone();

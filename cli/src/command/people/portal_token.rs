@@ -52,7 +52,7 @@ pub enum Command {
 
 const PATH: &str = "/api/v1/portal-tokens";
 
-pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     let client = crate::command::client(global)?;
     match command {
         Command::Create { name, application, workload, life } => {

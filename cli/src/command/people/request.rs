@@ -76,7 +76,7 @@ pub struct Create {
     seat: Seat,
 }
 
-pub async fn run(command: Request, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(command: Request, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
         Request::List { open } => {
             let mut answer: Verbatim<RequestList> =

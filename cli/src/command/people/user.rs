@@ -51,7 +51,7 @@ pub struct Selection {
     pending: bool,
 }
 
-pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
         Command::List(selection) => list(selection, global).await,
         Command::Export(selection) => export(selection, global).await,

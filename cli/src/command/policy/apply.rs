@@ -167,7 +167,7 @@ fn warn_about(answer: &ApplyAnswer) {
     skipped.for_each(|test| warn(format_args!("skipped: {}", output::cell(test))));
 }
 
-pub async fn apply(args: Apply, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn apply(args: Apply, global: &Global) -> anyhow::Result<ExitCode> {
     let contents = read(&args.files)?;
     let objects = &contents.objects;
     if args.prune && !args.confirm_deletes {
@@ -291,7 +291,7 @@ pub(crate) async fn all(client: &Client, query: &[(&str, String)]) -> anyhow::Re
     Ok(client.read::<ObjectList>("/api/v1/objects", query).await?.with_disabled())
 }
 
-pub async fn get(mut args: Get, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn get(mut args: Get, global: &Global) -> anyhow::Result<ExitCode> {
     if output::is_json() {
         args.output = Form::Json;
     }
@@ -400,7 +400,7 @@ fn summary(object: &Object) -> String {
     }
 }
 
-pub async fn diff(args: Diff, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn diff(args: Diff, global: &Global) -> anyhow::Result<ExitCode> {
     let contents = read(&args.files)?;
     let objects = &contents.objects;
     let client = crate::command::client(global)?;
@@ -464,7 +464,7 @@ async fn ended_by(client: &Client, body: &ApplyRequest) -> anyhow::Result<usize>
 }
 
 /// Checks the expected verdicts of all policies, with those of the given files.
-pub async fn test(files: Files, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn test(files: Files, global: &Global) -> anyhow::Result<ExitCode> {
     let contents = if files.files.is_empty() { Contents::default() } else { read(&files)? };
     let body = ApplyRequest { objects: contents.objects.clone(), dry_run: true, ..ApplyRequest::default() };
     let answer = crate::command::client(global)?.change(Method::POST, "/api/v1/apply", &body, Wait::Committed).await;

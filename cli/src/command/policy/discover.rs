@@ -22,7 +22,7 @@ pub struct Discover {
     since: u64,
 }
 
-pub async fn run(args: Discover, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(args: Discover, global: &Global) -> anyhow::Result<ExitCode> {
     let answer: Verbatim<Discovered> =
         crate::command::client(global)?.ask("/api/v1/discover", &Since { since_ms: args.since }).await?;
     if output::is_json() {

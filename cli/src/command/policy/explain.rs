@@ -119,7 +119,7 @@ pub struct Path {
 /// Length of the ID of a denial or session.
 const ID_DIGITS: usize = 32;
 
-pub async fn explain(args: Explain, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn explain(args: Explain, global: &Global) -> anyhow::Result<ExitCode> {
     let client = crate::command::client(global)?;
     if let Some((software, to)) = args.software.zip(args.to) {
         let query = [args.asked.query(&client).await?, vec![("software", software), ("to", to)]].concat();
@@ -337,7 +337,7 @@ fn say(explained: &Explained) -> anyhow::Result<()> {
     output::line(text.lines().map(str::trim_end).collect::<Vec<_>>().join("\n"))
 }
 
-pub async fn path(args: Path, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn path(args: Path, global: &Global) -> anyhow::Result<ExitCode> {
     let client = crate::command::client(global)?;
     let answer: Verbatim<PathView> = client.read("/api/v1/path", &args.asked.query(&client).await?).await?;
     let allowed = answer.allowed;

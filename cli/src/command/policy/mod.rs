@@ -100,7 +100,7 @@ pub enum Policy {
     },
 }
 
-pub async fn run(command: Policy, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(command: Policy, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
         Policy::List => policy_rules::list(global).await?,
         Policy::Show(show) => return object::show(Kind::Policy, show, global).await,

@@ -52,12 +52,12 @@ impl Delete {
     }
 }
 
-pub async fn list(client: &Client, kind: Kind) -> anyhow::Result<ObjectList> {
+pub(crate) async fn list(client: &Client, kind: Kind) -> anyhow::Result<ObjectList> {
     apply::all(client, &[("kind", output::cell(&kind))]).await
 }
 
 /// Prints an object as input for `apply`.
-pub async fn show(kind: Kind, Show { name }: Show, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn show(kind: Kind, Show { name }: Show, global: &Global) -> anyhow::Result<ExitCode> {
     let noun = output::cell(&kind).to_lowercase();
     let query = [("kind", output::cell(&kind)), ("name", name.clone())];
     let found = apply::all(&crate::command::client(global)?, &query).await?.objects.pop();
@@ -71,7 +71,7 @@ pub async fn show(kind: Kind, Show { name }: Show, global: &Global) -> anyhow::R
 }
 
 /// Creates an object, and never overwrites one.
-pub async fn create(client: &Client, object: Object, change: Change) -> anyhow::Result<ExitCode> {
+pub(crate) async fn create(client: &Client, object: Object, change: Change) -> anyhow::Result<ExitCode> {
     let Key { kind, name } = object.key();
     let existing = list(client, kind).await?;
     let is_new = !existing.objects.iter().any(|other| is_same(&other.key().name, &name));

@@ -41,7 +41,7 @@ pub struct Create {
     change: object::Change,
 }
 
-pub async fn create(args: Create, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn create(args: Create, global: &Global) -> anyhow::Result<ExitCode> {
     let client = crate::command::client(global)?;
     let apps = object::list(&client, Kind::Segment).await?.objects;
     for (names, option) in [(&args.allow, "--user"), (&args.deny, "--deny-user")] {
@@ -66,7 +66,7 @@ pub async fn create(args: Create, global: &Global) -> anyhow::Result<ExitCode> {
     object::create(&client, Object::Policy(policy), args.change).await
 }
 
-pub async fn list(global: &Global) -> anyhow::Result<()> {
+pub(crate) async fn list(global: &Global) -> anyhow::Result<()> {
     let list = object::list(&crate::command::client(global)?, Kind::Policy).await?;
     if output::is_json() {
         return output::json(

@@ -59,7 +59,7 @@ pub enum Revision {
     },
 }
 
-pub async fn run(command: Revision, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(command: Revision, global: &Global) -> anyhow::Result<ExitCode> {
     let client = crate::command::client(global)?;
     match command {
         Revision::List { limit } => {

@@ -16,7 +16,7 @@ use crate::{NO, output};
 /// Changed verdicts in the table; `--json` has all.
 const SHOWN_MAX: usize = 50;
 
-pub async fn run(
+pub(crate) async fn run(
     files: &Files,
     raise_version: bool,
     prune: bool,

@@ -35,7 +35,7 @@ pub struct Suggest {
     only: Option<String>,
 }
 
-pub async fn run(args: Suggest, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(args: Suggest, global: &Global) -> anyhow::Result<ExitCode> {
     let only = args.only.as_deref().map(selvedge_api::named).transpose()?;
     let request = SuggestRequest { since_ms: args.since, keep: args.keep, only };
     let answer: Verbatim<Suggested> = crate::command::client(global)?.ask("/api/v1/suggest", &request).await?;

@@ -24,7 +24,7 @@ pub enum Command {
     RemoveKey,
 }
 
-pub async fn run(command: Command) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     let volume = Volume::from_environment();
     match command {
         Command::RemoveKey => remove_key(&volume).map(|()| ExitCode::SUCCESS),

@@ -28,7 +28,7 @@ use crate::{output, shutdown};
 const REPLACE_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Enrols if necessary, and runs the service.
-pub async fn join(args: Join, global: Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn join(args: Join, global: Global) -> anyhow::Result<ExitCode> {
     // Process 1 ignores signals that it does not handle.
     let (stop, _) = shutdown::on_signals()?;
     let volume = Volume::from_environment();

@@ -16,10 +16,10 @@ mod volume;
 
 use std::time::Duration;
 
-pub use command::{Command, run};
-pub use join::join;
+pub(crate) use command::{Command, run};
+pub(crate) use join::join;
 #[cfg(feature = "broker")]
-pub use setup::setup;
+pub(crate) use setup::setup;
 pub use variables::with_variables;
 pub use volume::configure_built_in_portal;
 #[cfg(feature = "broker")]

@@ -29,7 +29,7 @@ pub(super) const UNFINISHED: &str = "setup.unfinished";
 pub(super) const TOKEN_OFFERED: &str = "connector.offered";
 
 /// Creates the cluster if necessary, and runs the broker.
-pub async fn setup(args: Setup, global: Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn setup(args: Setup, global: Global) -> anyhow::Result<ExitCode> {
     // Process 1 ignores signals that it does not handle.
     let (stop, _) = shutdown::on_signals()?;
     let volume = Volume::from_environment();

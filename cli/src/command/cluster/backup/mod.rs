@@ -35,7 +35,7 @@ pub enum Command {
     Verify(recovery::Verify),
 }
 
-pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
         #[cfg(feature = "broker")]
         Command::Init(args) => recovery::init(args, global).await,
@@ -61,7 +61,7 @@ pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> 
 }
 
 /// Writes a backup that the previous cluster version can be restored from. A missing recovery key is only a warning.
-pub async fn before_finalising(client: &Client) -> anyhow::Result<()> {
+pub(crate) async fn before_finalising(client: &Client) -> anyhow::Result<()> {
     let mut brokers = Brokers::find(client).await?;
     if !brokers.have_key() {
         warn(format_args!("warning: finalising without a backup, because {NO_KEY}"));

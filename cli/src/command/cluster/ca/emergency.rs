@@ -57,7 +57,7 @@ pub struct KeyArgs {
     of: OfBroker,
 }
 
-pub async fn run(args: super::rotate::Args, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(args: super::rotate::Args, global: &Global) -> anyhow::Result<ExitCode> {
     let Args { since, stolen, no_stolen_broker, keep, dry_run, .. } = args.emergency;
     let since_ms = since.context("`--emergency` requires `--since`")?;
     let theft = Theft { since_ms, stolen: (no_stolen_broker || !stolen.is_empty()).then_some(stolen), keep };

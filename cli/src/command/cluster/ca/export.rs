@@ -19,7 +19,7 @@ pub struct Args {
     target: Target,
 }
 
-pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
     let ca = args.target.open(global)?;
     if args.history {
         output::line(ca.history().await?.to_json())?;

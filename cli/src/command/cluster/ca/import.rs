@@ -47,7 +47,7 @@ pub struct ImportArgs {
 }
 
 /// Writes a signing request for each intermediate.
-pub async fn csr(args: CsrArgs, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn csr(args: CsrArgs, global: &Global) -> anyhow::Result<ExitCode> {
     let requests: Verbatim<CaCsrs> = args.target.open(global)?.ask(CaRequest::Csr).await?;
     fs::create_dir_all(&args.out).with_context(|| format!("cannot create `{}`", args.out.display()))?;
     for (name, pem) in [
@@ -71,7 +71,7 @@ pub async fn csr(args: CsrArgs, global: &Global) -> anyhow::Result<ExitCode> {
 }
 
 /// Imports certificates. Files are parsed here, so that a private key among them is never sent.
-pub async fn import(args: ImportArgs, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn import(args: ImportArgs, global: &Global) -> anyhow::Result<ExitCode> {
     let mut certificates = String::new();
     for path in &args.files {
         let failed = || format!("cannot import `{}`", path.display());

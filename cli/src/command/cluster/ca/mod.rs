@@ -43,7 +43,7 @@ pub enum Command {
     BrokerKey(emergency::KeyArgs),
 }
 
-pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
         Command::Status(args) => status::run(args, global).await,
         Command::Export(args) => export::run(args, global).await,

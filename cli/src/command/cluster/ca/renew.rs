@@ -24,7 +24,7 @@ pub struct Args {
     target: Target,
 }
 
-pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
     let root = RootKey::read(&args.root_key)?;
     let ca = args.target.open(global)?;
     let history = ca.history().await?;

@@ -51,7 +51,7 @@ pub struct Args {
     pub target: Target,
 }
 
-pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
     let ca = args.target.open(global)?;
     let mut latest: Verbatim<CaStatus> = ca.ask(CaRequest::Status).await?;
     if args.root.is_given() {

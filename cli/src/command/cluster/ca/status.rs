@@ -16,7 +16,7 @@ pub struct Args {
     target: Target,
 }
 
-pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
     let status: Verbatim<CaStatus> = args.target.open(global)?.ask(CaRequest::Status).await?;
     print(&status)?;
     Ok(ExitCode::SUCCESS)

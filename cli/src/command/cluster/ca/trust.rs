@@ -22,7 +22,7 @@ pub struct Args {
     state: Vec<PathBuf>,
 }
 
-pub async fn run(args: Args, _: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(args: Args, _: &Global) -> anyhow::Result<ExitCode> {
     let dirs = if args.state.is_empty() { install::enrolled_dirs() } else { args.state };
     ensure!(
         !dirs.is_empty(),

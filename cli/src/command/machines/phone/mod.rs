@@ -61,7 +61,7 @@ pub struct Enable {
     endpoint: Option<String>,
 }
 
-pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     let client = crate::command::client(global)?;
     match command {
         Command::Enable(args) => enable(args, &client).await,

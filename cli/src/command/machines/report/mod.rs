@@ -73,7 +73,7 @@ struct Reading {
     dates: Option<Order>,
 }
 
-pub async fn run(args: Report, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(args: Report, global: &Global) -> anyhow::Result<ExitCode> {
     let text = read(&args.file)?;
     let file = args.file.display();
     let failed = || format!("cannot use `{file}`, so nothing was reported");

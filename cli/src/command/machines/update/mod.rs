@@ -99,7 +99,7 @@ struct Set {
     soak: Option<Duration>,
 }
 
-pub async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
     let client = || crate::command::client(global);
     match args.command.unwrap_or(Command::Status(args.status)) {
         Command::Apply => return crate::install::update::apply(),

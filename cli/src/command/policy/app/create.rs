@@ -72,7 +72,7 @@ pub struct Create {
     dry_run: bool,
 }
 
-pub async fn run(args: Create, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(args: Create, global: &Global) -> anyhow::Result<ExitCode> {
     let words = Vec::from_iter(args.name.iter().chain(&args.target).chain(&args.host));
     let (name, address) = match words[..] {
         [address] => (None, address),
@@ -240,7 +240,7 @@ pub fn names(objects: &[Object], kind: Kind) -> Vec<String> {
 
 /// Creates the broker's region and the default connector group, unless they exist.
 #[cfg(feature = "broker")]
-pub async fn create_defaults(client: &Client) -> anyhow::Result<()> {
+pub(crate) async fn create_defaults(client: &Client) -> anyhow::Result<()> {
     let existing = apply::all(client, &[]).await?;
     let mut objects = default_group(&client.read("/api/v1/cluster", &[]).await?, &existing.objects)?;
     objects.retain(|object| existing.objects.iter().all(|other| other.key() != object.key()));

@@ -28,7 +28,7 @@ pub struct Delete {
     change: object::Change,
 }
 
-pub async fn run(args: Delete, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(args: Delete, global: &Global) -> anyhow::Result<ExitCode> {
     let client = command::client(global)?;
     let existing = apply::all(&client, &[]).await?;
     let app = target::find(&existing.objects, &args.name)?;

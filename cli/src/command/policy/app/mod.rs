@@ -50,7 +50,7 @@ struct Application<'a> {
     policies: Vec<&'a str>,
 }
 
-pub async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     let all = async || anyhow::Ok(apply::all(&crate::command::client(global)?, &[]).await?.objects);
     match command {
         Command::List if output::is_json() => {

@@ -40,7 +40,7 @@ pub struct Set {
     change: object::Change,
 }
 
-pub async fn run(args: Set, global: &Global) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(args: Set, global: &Global) -> anyhow::Result<ExitCode> {
     let client = command::client(global)?;
     let existing = apply::all(&client, &[]).await?;
     let app = args.changed(&existing.objects)?;

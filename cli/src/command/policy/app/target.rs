@@ -31,7 +31,7 @@ pub fn find<'a>(objects: &'a [Object], text: &str) -> anyhow::Result<&'a Segment
 }
 
 /// The name of an application. An unknown name is left to the broker, which may have records of a deleted one.
-pub async fn name(client: &Client, text: Option<String>) -> anyhow::Result<Option<String>> {
+pub(crate) async fn name(client: &Client, text: Option<String>) -> anyhow::Result<Option<String>> {
     let Some(text) = text else { return Ok(None) };
     if !text.contains(['.', ':']) {
         return Ok(Some(text));
@@ -41,7 +41,7 @@ pub async fn name(client: &Client, text: Option<String>) -> anyhow::Result<Optio
 }
 
 /// The host and port of a target. Without a port, they come from the application, if it has only one of each.
-pub async fn endpoint(
+pub(crate) async fn endpoint(
     client: &Client,
     text: &str,
     port: Option<u16>,
