@@ -57,12 +57,9 @@ impl Filter {
         let queue = Arc::new(bind()?);
         for _ in 0..THREADS {
             let (guard, queue) = (guard.clone(), queue.clone());
-            std::thread::Builder::new().name("decide".to_owned()).spawn(move || {
-                if let Ok(error) = catch_unwind(AssertUnwindSafe(|| queue.serve(|packet| guard.passes(packet)))) {
-                    error!(%error, "cannot read the packet queue");
-                }
-                // The standby takes over.
-                std::process::exit(1);
+            vital_thread("decide", move || {
+                let error = queue.serve(|packet| guard.passes(packet));
+                error!(%error, "cannot read the packet queue");
             })?;
         }
         let mut filter = Self {
@@ -176,4 +173,14 @@ pub(super) fn bind() -> Result<Queue, Error> {
             }
         }
     }
+}
+
+/// Starts a thread whose end or panic ends the process, so that the standby takes over.
+pub(super) fn vital_thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    let run = move || {
+        // The panic hook has logged it.
+        let _ = catch_unwind(AssertUnwindSafe(work));
+        std::process::exit(1);
+    };
+    std::thread::Builder::new().name(name.to_owned()).spawn(run).map(drop)
 }

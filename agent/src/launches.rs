@@ -17,6 +17,7 @@ use selvedge_proto::state_file;
 
 use super::process::{Image, Process, file_id};
 use super::script::{is_interpreter, script};
+use crate::filter::vital_thread;
 
 /// Interpreters are looked for on the file systems of these directories.
 const WATCHED: [&str; 4] = ["/", "/usr", "/usr/local", "/opt"];
@@ -107,8 +108,8 @@ fn watch(known: Arc<Mutex<HashMap<Image, PathBuf>>>) -> io::Result<()> {
             }
         }
     };
-    std::thread::Builder::new().name("execs".to_owned()).spawn(listen)?;
-    std::thread::Builder::new().name("launches".to_owned()).spawn(move || follow(&begun, &known)).map(drop)
+    vital_thread("execs", listen)?;
+    vital_thread("launches", move || follow(&begun, &known))
 }
 
 /// Looks at all launches in turn, so that none waits for another.

@@ -106,7 +106,7 @@ pub async fn run(service: Service) -> Result<(), Error> {
     let config = Config::load(&service.file)?;
     need_root()?;
     let end = End::open(&config.state, config.via.clone());
-    if let Err(state::Error::Stored(_)) = end {
+    if end.as_ref().is_err_and(|error| !matches!(error, state::Error::InUse(_) | state::Error::NotEnrolled(_))) {
         retrying(close_if_enforced(&config));
     }
     let end = end?;
@@ -201,7 +201,9 @@ fn close_if_enforced(config: &Config) -> io::Result<()> {
     if config.on_failure == OnFailure::Pass || judge.enforced(u64::MAX).is_empty() {
         return Ok(());
     }
-    warn!("new connections are allowed only on essential ports; `selvedge agent restore` opens this host");
+    warn!(
+        "new connections are allowed only on essential ports; to open this host, stop the service and run `selvedge agent restore`"
+    );
     firewall::install(&config.essentials, false)
 }
 

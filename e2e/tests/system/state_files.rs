@@ -299,6 +299,13 @@ fn a_gateway_and_an_agent_report_every_damaged_file_and_the_host_stays_closed() 
     };
     agent.damage_each(&agent.files("rules"), &|| assert!(!is_open(), "the host has stopped enforcing"));
 
+    let state = fs::read_to_string(deployment.path("web/state.json")).expect("the agent's state");
+    fs::write(deployment.path("web/state.json"), state.replacen("anchors", "anchorz", 1)).expect("the file is written");
+    assert!(is_open(), "a stopped agent passes everything");
+    assert!(!(agent.command)().output().expect("the agent runs").status.success());
+    assert!(!is_open(), "a file that is still JSON has left the host open");
+    fs::write(deployment.path("web/state.json"), state).expect("the file is written");
+
     fs::write(deployment.path("web/rules"), "").expect("the file is written");
     hosts.start_agent(&mut deployment, "web");
     deployment.start_broker(0);
