@@ -178,6 +178,15 @@ pub struct Backups {
     started: Instant,
     known: Mutex<Known>,
     writing: tokio::sync::Mutex<()>,
+    /// Outlives the job, which starts afresh after each loss of the lease.
+    last_check: Mutex<Option<Check>>,
+}
+
+#[derive(Clone, Copy)]
+struct Check {
+    at: Instant,
+    ca_revision: u64,
+    has_failed: bool,
 }
 
 impl Backups {
@@ -192,6 +201,7 @@ impl Backups {
             started: Instant::now(),
             known: Mutex::default(),
             writing: tokio::sync::Mutex::new(()),
+            last_check: Mutex::default(),
         }
     }
 
@@ -278,23 +288,21 @@ impl Backups {
     }
 
     async fn run(self: Arc<Self>, context: Arc<JobsContext>) {
-        let mut was_failing = false;
-        let mut last_check: Option<(Instant, u64)> = None;
         loop {
             jobs::pause(POLL_INTERVAL).await;
             let revision = context.cluster.state().ca_revision();
-            if last_check.is_some_and(|(at, checked)| checked == revision && at.elapsed() < CHECK_INTERVAL) {
+            let last = *self.last_check.lock();
+            if last.is_some_and(|last| last.ca_revision == revision && last.at.elapsed() < CHECK_INTERVAL) {
                 continue;
             }
             let has_key = self.has_key(&context.cluster.state());
             let is_due = has_key && self.is_due(&context).await;
             // The cause is logged, and reported by `health`.
             let is_failing = is_due && self.clone().create(context.clone()).await.is_err();
-            if is_failing && !was_failing {
+            if is_failing && !last.is_some_and(|last| last.has_failed) {
                 self.audit(&context, &self.location(), "failed").await;
             }
-            was_failing = is_failing;
-            last_check = Some((Instant::now(), revision));
+            *self.last_check.lock() = Some(Check { at: Instant::now(), ca_revision: revision, has_failed: is_failing });
         }
     }
 
