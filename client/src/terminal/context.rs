@@ -92,7 +92,7 @@ impl Contexts {
     /// Loads the stored contexts; empty if the file does not exist.
     pub fn load() -> anyhow::Result<Self> {
         let path = home()?.join(FILE);
-        let cure = "correct it, or delete it and run `selvedge context add`";
+        let cure = "correct it, or delete it and run `selvedge context create`";
         let parse =
             |bytes: &[u8]| anyhow::Ok(serde_json::from_str::<Self>(&Zeroizing::new(text_file::decode(bytes)?))?);
         let Some(contexts) = state_file::read(&path, cure, parse)? else {

@@ -130,7 +130,7 @@ impl<E: Display + 'static> Outcome for Result<(), E> {
 
 /// A vital job has failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the job `{job}` has failed: {cause}")]
+#[error("the job `{job}` has failed: {cause} ({CODE})")]
 pub struct Failure {
     /// The job's name.
     pub job: &'static str,
@@ -355,9 +355,9 @@ impl Running {
         tokio::select! {
             biased;
             () = self.runner.stop.cancelled(), if !job.ends_itself => Ended::Done,
+            () = self.entry.panic.notified() => panic!("injected by a test"),
             error = (job.start)() => error.map_or(Ended::Done, Ended::Failed),
             () = self.condition_ended.notified() => Ended::Condition,
-            () = self.entry.panic.notified() => panic!("injected by a test"),
         }
     }
 }

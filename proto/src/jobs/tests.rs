@@ -40,7 +40,7 @@ async fn a_vital_job_stops_the_process_by_a_panic_or_an_error_but_not_by_finishi
     jobs.start(Job::vital("panics", async { assert_eq!(SECOND.as_secs(), 0, "broken") })).await.unwrap();
     let failures = failures.lock();
     assert_eq!(failures.len(), 2);
-    assert_eq!(failures[0].to_string(), "the job `fails` has failed: no socket");
+    assert_eq!(failures[0].to_string(), "the job `fails` has failed: no socket (SE0427)");
     assert!(failures[1].job == "panics" && failures[1].cause.contains("broken"), "{failures:?}");
     assert!(jobs.statuses().is_empty());
 }
