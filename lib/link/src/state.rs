@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 pub const STATE_VERSION: u32 = 1;
 /// Without `state.json`, the directory can be enrolled again.
 pub(crate) const CURE: &str =
-    "restore it from a backup, or delete `state.json`, enrol again and revoke the old identity";
+    "restore it from a backup, or delete `state.json`, enrol again with `selvedge join`, and revoke the old identity";
 
 const STATE_FILE: &str = "state.json";
 const IDENTITY_FILE: &str = "identity.pem";
