@@ -95,7 +95,13 @@ impl Client {
                 return None;
             };
             let id = self.testbed.ready(|ready| ready.keys.get(key).copied())?;
-            let body = Body::ReplaceUser(ReplaceUser { id, version: None, fields: user(key, &value) });
+            let mut fields = user(key, &value);
+            let now_us = self.testbed.now().us();
+            // Small writes would pass a limited link unnoticed.
+            if self.testbed.bottlenecks(|all| all.is_any(now_us)) && self.rng.random_bool(0.2) {
+                fields.attributes = format!("{{\"title\":\"{}\"}}", "x".repeat(self.rng.random_range(1_000..8_000)));
+            }
+            let body = Body::ReplaceUser(ReplaceUser { id, version: None, fields });
             let idempotency = (self.testbed.bug() != Bug::RetriesAreNew).then(|| key_of(&value));
             let answer = self.propose(&value, asker, body, idempotency).await;
             self.testbed.history(|history| history.answer(op, answer));

@@ -7,6 +7,7 @@
 //!
 //! **Invariant:** a seed determines its run: repeated runs record the same trace, byte for byte.
 
+mod bottleneck;
 mod client;
 mod clock;
 mod engine;
@@ -76,7 +77,7 @@ pub struct Outcome {
 }
 
 /// Events that must occur in some run of many; otherwise the runs prove too little.
-pub const KINDS: [&str; 18] = [
+pub const KINDS: [&str; 21] = [
     "process killed",
     "power lost",
     "all down at once",
@@ -86,6 +87,9 @@ pub const KINDS: [&str; 18] = [
     "one way cut",
     "one deaf",
     "slow link",
+    "thin link",
+    "large packets dropped",
+    "slow syncs",
     "wall clock stepped",
     "leadership handed over",
     "learner joined",
@@ -387,6 +391,18 @@ impl Run<'_> {
                 self.slow.push((now_ms + for_ms, a, b));
             }
             Trouble::Slow { .. } => {}
+            Trouble::Limited { whom, to, limit, for_ms } => {
+                let Some(node) = self.target(whom) else { return };
+                for other in to.map_or_else(|| self.testbed.machines(), |other| vec![other]) {
+                    self.testbed.bottlenecks(|all| all.limit(node, other, limit, (now_ms + for_ms) * 1_000));
+                }
+            }
+            Trouble::SlowSyncs { whom, sync_ms, for_ms } => {
+                let nodes = whom.map(|whom| Vec::from_iter(self.target(whom)));
+                for node in nodes.unwrap_or_else(|| self.testbed.machines()) {
+                    *self.testbed.machine(node).slow_syncs.lock() = (sync_ms, now_ms + for_ms);
+                }
+            }
             Trouble::WallClock { whom, by_ms } => self.testbed.step_clock(whom, by_ms),
             Trouble::Transfer => {
                 if let Some(node) = self.target(Target::Leader) {
@@ -489,11 +505,13 @@ impl Run<'_> {
     fn heal(&mut self) {
         self.testbed.trace(format_args!("all faults have ended"));
         self.lift(u64::MAX);
+        self.testbed.bottlenecks(bottleneck::Bottlenecks::clear);
         for (node, down_ms) in std::mem::take(&mut self.dying) {
             self.down(node, Loss::Process, down_ms);
         }
         for node in self.testbed.machines() {
             self.testbed.set_clock_offset(node, 0);
+            *self.testbed.machine(node).slow_syncs.lock() = (0, 0);
             if self.restarts.remove(&node).is_some() && !self.testbed.is_removed(node) {
                 self.sim.bounce(host(node));
             }

@@ -89,7 +89,12 @@ async fn start(testbed: &Testbed, node: u64, boot: u64) -> Result<Cluster, Box<d
     };
     let seed = rng.random();
     let rng = Mutex::new(rng);
-    let sync = move || Duration::from_millis(rng.lock().random_range(0..=SYNC_MS_MAX));
+    let slowed = testbed.clone();
+    let sync = move || {
+        let (sync_ms, until_ms) = *slowed.machine(node).slow_syncs.lock();
+        let slow_ms = sync_ms.min(until_ms.saturating_sub(slowed.now_ms()));
+        Duration::from_millis(slow_ms + rng.lock().random_range(0..=SYNC_MS_MAX))
+    };
     let sync = Arc::new(sync);
     let enforced = Arc::new(Mutex::new(Id::default()));
     let options = Options {

@@ -8,11 +8,13 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use selvedge_cluster::{Handshake, Link, Listener, Transport, broker_id};
 use selvedge_proto::identity::Peer;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
+use tokio::time::Sleep;
 use turmoil::net::{TcpListener, TcpStream};
 
 use super::testbed::Testbed;
@@ -53,6 +55,8 @@ impl SimNetwork {
             sent: Frames::new(format!("{name} sent"), if dialled { PREFACE_BYTES } else { 0 }, !dialled),
             received: Frames::new(format!("{name} received"), if dialled { 0 } else { PREFACE_BYTES }, dialled),
             to_read: Vec::new(),
+            direction: (other, node),
+            delay: None,
             testbed: testbed.clone(),
         };
         Ok(Link { stream: Box::new(stream), peer })
@@ -148,6 +152,9 @@ struct Recorded {
     received: Frames,
     /// Received bytes that have not been read yet.
     to_read: Vec<u8>,
+    /// The link that they came over, and how long it holds them back.
+    direction: (u64, u64),
+    delay: Option<Pin<Box<Sleep>>>,
     testbed: Testbed,
 }
 
@@ -164,6 +171,12 @@ impl AsyncRead for Recorded {
             // One second of real time after resetting a stream, h2 forgets it and then answers frames that still arrive
             // on it. No seed controls that, so such frames are dropped.
             this.to_read = this.received.take(read.filled(), &this.sent.resets, &this.testbed);
+            let now_us = this.testbed.now().us();
+            let delay_us = this.testbed.bottlenecks(|all| all.delay_us(this.direction, this.to_read.len(), now_us));
+            this.delay = (delay_us > 0).then(|| Box::pin(tokio::time::sleep(Duration::from_micros(delay_us))));
+        }
+        if let Some(delay) = &mut this.delay {
+            ready!(delay.as_mut().poll(cx));
         }
         let read = this.to_read.len().min(buf.remaining());
         buf.put_slice(&this.to_read[..read]);

@@ -7,6 +7,7 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use selvedge_storage::engine::mem::Fault;
 
+use super::bottleneck::Limit;
 use super::clock::{Now, SimClock};
 use super::{Bug, SAFETY_MS};
 
@@ -16,6 +17,7 @@ const OFFSET_MS_MAX: i64 = 5_000;
 /// Further off than a leader's clock may be.
 const OFFSET_MS_FAR: i64 = 90_000;
 const FAULTS: std::ops::Range<usize> = 5..12;
+const SLOW_FAULTS: std::ops::Range<usize> = 1..4;
 
 /// A machine, by number or by its role when the fault occurs.
 #[derive(Clone, Copy, Debug)]
@@ -77,6 +79,19 @@ pub(super) enum Trouble {
         latency_ms: u64,
         for_ms: u64,
     },
+    /// The link to one other machine, or to all.
+    Limited {
+        whom: Target,
+        to: Option<u64>,
+        limit: Limit,
+        for_ms: u64,
+    },
+    /// The log's disk of one machine, or of all.
+    SlowSyncs {
+        whom: Option<Target>,
+        sync_ms: u64,
+        for_ms: u64,
+    },
     WallClock {
         whom: u64,
         by_ms: i64,
@@ -105,6 +120,9 @@ impl Trouble {
             Self::OneWay { .. } => "one way cut",
             Self::Deaf { .. } => "one deaf",
             Self::Slow { .. } => "slow link",
+            Self::Limited { limit: Limit::BytesPerSecond(_), .. } => "thin link",
+            Self::Limited { .. } => "large packets dropped",
+            Self::SlowSyncs { .. } => "slow syncs",
             Self::WallClock { .. } => "wall clock stepped",
             Self::Transfer | Self::Add { .. } | Self::Remove { .. } => "change requested",
         }
@@ -129,6 +147,9 @@ pub(super) fn plan(rng: &mut StdRng, brokers: u64, bug: Bug) -> Vec<Planned> {
         planned.push((1_000, Trouble::Isolate { whom: Target::Node(1), for_ms: 9_000 }));
     } else {
         planned.extend(changes(rng, brokers));
+        planned.extend(
+            (0..rng.random_range(SLOW_FAULTS)).map(|_| (rng.random_range(0..SAFETY_MS), slow_fault(rng, brokers))),
+        );
     }
     planned.sort_by_key(|(at_ms, _)| *at_ms);
     planned
@@ -189,6 +210,22 @@ fn fault(rng: &mut StdRng, brokers: u64) -> Trouble {
             Trouble::WallClock { whom: node(rng), by_ms: if rng.random_bool(0.5) { by_ms } else { -by_ms } }
         }
         _ => Trouble::Transfer,
+    }
+}
+
+/// A fault that leaves a link or a disk working, but slowly.
+fn slow_fault(rng: &mut StdRng, brokers: u64) -> Trouble {
+    let whom = if rng.random_bool(0.5) { Target::Leader } else { Target::Node(rng.random_range(1..=brokers)) };
+    let is_single = rng.random_bool(0.6);
+    let to = is_single.then(|| rng.random_range(1..=brokers));
+    let for_ms = rng.random_range(1_000..9_000);
+    match rng.random_range(0..3) {
+        0 => Trouble::Limited { whom, to, limit: Limit::BytesPerSecond(rng.random_range(8_000..125_000)), for_ms },
+        1 => Trouble::Limited { whom, to, limit: Limit::PacketBytes(1_400), for_ms },
+        _ => {
+            let sync_ms = if rng.random_bool(0.6) { rng.random_range(100..700) } else { for_ms };
+            Trouble::SlowSyncs { whom: is_single.then_some(whom), sync_ms, for_ms }
+        }
     }
 }
 

@@ -6,16 +6,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
+use selvedge_chaos::check::History;
 use selvedge_cluster::{Cluster, Confirmation, Enforcer};
 use selvedge_domain::{Envelope, Id, State};
 use selvedge_storage::engine::mem::Disk;
 use tempfile::TempDir;
 use tokio::sync::Notify;
 
+use super::bottleneck::Bottlenecks;
 use super::clock::{Now, SimClock};
 use super::network::{Held, host};
 use super::{Bug, Change, Order};
-use selvedge_chaos::check::History;
 
 /// State shared by the harness and all simulated machines. Clones refer to the same state.
 #[derive(Clone)]
@@ -37,12 +38,15 @@ pub(super) struct Machine {
     pub(super) log: Disk,
     pub(super) state: Disk,
     pub(super) clock: SimClock,
+    /// The duration of a sync of the log, and until when it takes that long, milliseconds.
+    pub(super) slow_syncs: Mutex<(u64, u64)>,
 }
 
 #[derive(Default)]
 struct Inner {
     trace: String,
     history: History,
+    bottlenecks: Bottlenecks,
     connections: u64,
     /// Connections of each machine, in the order in which they were opened.
     open: BTreeMap<u64, BTreeMap<u64, Weak<HeldInner>>>,
@@ -98,7 +102,7 @@ impl Testbed {
         let mut rng = super::rng(seed, 0xc10c);
         let machine = |node: u64| {
             let clock = super::schedule::clock(&mut rng, &now, bug, node);
-            (node, Machine { log: Disk::new(), state: Disk::new(), clock })
+            (node, Machine { log: Disk::new(), state: Disk::new(), clock, slow_syncs: Mutex::default() })
         };
         let machines = (1..=brokers + waiting).map(machine).collect();
         // The directory holds only its own small files and received snapshots; memory is faster.
@@ -274,6 +278,10 @@ impl Testbed {
     /// Reads or updates the history.
     pub(super) fn history<R>(&self, with: impl FnOnce(&mut History) -> R) -> R {
         with(&mut self.0.inner.lock().history)
+    }
+
+    pub(super) fn bottlenecks<R>(&self, with: impl FnOnce(&mut Bottlenecks) -> R) -> R {
+        with(&mut self.0.inner.lock().bottlenecks)
     }
 
     pub(super) fn ready<R>(&self, with: impl FnOnce(&mut Ready) -> R) -> R {
