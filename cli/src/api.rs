@@ -25,6 +25,8 @@ use crate::throttle::{Throttle, announce_retry};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Half of the slowest supported link: a change goes to the leader, and from there to the others.
+const REPLICATED_BYTES_PER_SECOND: usize = 60_000;
 /// As long as brokers work on a request.
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(150);
 /// Longest time that a broker waits for `Prefer: enforced`; extends the timeout of the change.
@@ -358,13 +360,16 @@ impl Client {
         key: &str,
         throttle: &mut Throttle,
     ) -> Attempt {
-        let mut request = self.request(method.clone(), url).header("idempotency-key", key).timeout(self.change_timeout);
+        // A retry would send the change over the links between brokers again.
+        let transfer = Duration::from_secs((body.to_string().len() / REPLICATED_BYTES_PER_SECOND) as u64);
+        let request = self.request(method.clone(), url).header("idempotency-key", key);
+        let mut request = request.timeout(self.change_timeout + transfer);
         if !body.is_null() {
             request = request.json(body);
         }
         if wait == Wait::Enforced {
             let prefer = format!("enforced, wait={}", ENFORCED_WAIT.as_secs());
-            request = request.header("prefer", prefer).timeout(CHANGE_TIMEOUT + ENFORCED_WAIT);
+            request = request.header("prefer", prefer).timeout(CHANGE_TIMEOUT + ENFORCED_WAIT + transfer);
         }
         let response = match self.send(throttle, request).await {
             Ok(response) => response,

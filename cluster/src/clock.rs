@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 /// This machine's clocks, in milliseconds.
 pub trait Clock: Send + Sync + 'static {
@@ -14,6 +15,11 @@ pub trait Clock: Send + Sync + 'static {
     /// Returns false if a time service may be about to correct the wall clock.
     fn is_synchronised(&self) -> bool {
         true
+    }
+
+    /// The CPU time that the calling thread has used.
+    fn thread_cpu_time(&self) -> Duration {
+        Duration::try_from(rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime)).unwrap_or_default()
     }
 }
 

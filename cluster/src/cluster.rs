@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::Stream;
@@ -22,6 +22,7 @@ use selvedge_storage::engine::segments::Segments;
 use selvedge_storage::engine::{self, Engine};
 use selvedge_storage::room::{Room, Roomy, open_with};
 use selvedge_storage::state::StateStore;
+use selvedge_storage::sync_times::SyncTimes;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -31,6 +32,7 @@ use crate::acquaintance::{self, Acquaintances};
 use crate::config::Options;
 use crate::core::Core;
 use crate::dial::{Dialer, PeerChannel, Purpose};
+use crate::disks::Disks;
 use crate::enforce::{self, Enforced};
 use crate::error::{Error, Fatal, ProposeError};
 use crate::events::{self, Frame};
@@ -47,7 +49,9 @@ use crate::service::{PeerService, RaftService};
 use crate::snapshot::{self, SnapshotHead, Snapshots};
 use crate::status::{Status, status};
 use crate::transport::Listener;
-use crate::{housekeeping, journal, listen, membership, metrics, restore, watchdog};
+use crate::trial::IfRejected;
+use crate::trouble::{self, Trouble};
+use crate::{housekeeping, journal, listen, membership, metrics, reach, reports, restore, watchdog};
 
 const SNAPSHOT_DIR: &str = "snapshots";
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -194,12 +198,24 @@ impl Cluster {
 
     /// Proposes a command through this broker, whichever one leads. Returns once this broker has applied it; internal
     /// retries are applied once. With `idempotency` (SHA-256 of caller and key), so are the caller's own retries, for
-    /// 24 h.
+    /// 24 h. The command is tried first, and refused if it panics or takes too long.
     ///
     /// **Errors**: see [`ProposeError`].
     /// **Cancel safety**: a dropped call may still be applied.
     pub async fn propose(&self, asker: Asker, body: Body, idempotency: Option<[u8; 32]>) -> Result<Done, ProposeError> {
         self.core.propose(asker, body, idempotency).await
+    }
+
+    /// [`Cluster::propose`], but without `idempotency`, a command that the newest state rejects does not enter the log.
+    ///
+    /// **Errors**: see [`ProposeError`].
+    pub async fn propose_checked(
+        &self,
+        asker: Asker,
+        body: Body,
+        idempotency: Option<[u8; 32]>,
+    ) -> Result<Done, ProposeError> {
+        self.core.propose_with(asker, body, idempotency, IfRejected::Refuse).await
     }
 
     /// The current state on this broker, which may lag behind.
@@ -241,7 +257,7 @@ impl Cluster {
 
     /// Returns true if, within `wait`, a majority of the voters reports all events applied here before the call.
     pub async fn confirm_history(&self, wait: Duration) -> bool {
-        enforce::confirm_history(&self.core, wait).await
+        reports::confirm_history(&self.core, wait).await
     }
 
     /// Returns the journal's chained hash after an applied event; `None` if this broker lacks the events before it.
@@ -330,6 +346,33 @@ impl Cluster {
         // Otherwise it stays on the runtime of its first user, which may have a low priority.
         let _entered = self.caller.enter();
         self.core.dialer.channel(node, Purpose::Extra)
+    }
+
+    /// Like [`Cluster::channel`], for large transfers. A call fails when its connection stops making progress, so a
+    /// deadline should include [`crate::transfer_time`].
+    pub fn bulk_channel(&self, node: u64) -> PeerChannel {
+        let _entered = self.caller.enter();
+        self.core.dialer.channel(node, Purpose::Bulk)
+    }
+
+    /// Also judges this broker's disks by another writer, whose files are in `dir`.
+    pub fn watch_disk(&self, times: Arc<SyncTimes>, dir: PathBuf) {
+        self.core.disks.watch(times, dir);
+    }
+
+    /// Sets how long a write to the log or the state may be pending before this broker stops.
+    pub fn set_disk_stall_limit(&self, limit: Duration) {
+        self.core.disks.stall_limit_ms.store(limit.as_millis() as u64, Ordering::Relaxed);
+    }
+
+    /// Returns true if this broker's disk is slow, and that of `node` is known to be faster.
+    pub fn has_faster_disk(&self, node: u64) -> bool {
+        self.core.has_faster_disk(node)
+    }
+
+    /// What slows the cluster down, as observed by the brokers that this one hears from.
+    pub fn troubles(&self) -> Vec<Trouble> {
+        trouble::all(&self.core)
     }
 
     /// This broker's node ID.
@@ -440,10 +483,8 @@ async fn start(
     let snapshot_dir = options.dir.path().join(SNAPSHOT_DIR);
     let machine = Machine::open(store.clone(), snapshot_dir, published.clone(), blocking.clone(), fatal.clone());
     // A fatal error is more specific.
-    let machine = machine.await.map_err(|error| match fatal.borrow().clone() {
-        Some(fatal) => Error::Fatal(fatal),
-        None => Error::State(error),
-    })?;
+    let or_fatal = |error| fatal.borrow().clone().map_or(error, Error::Fatal);
+    let machine = machine.await.map_err(|error| or_fatal(Error::State(error)))?;
     continues(log.log().bounds().last_purged.map(|id| id.index), machine.applied_index())?;
     let snapshots = machine.snapshots();
     let last_ms = published.state().time_ms();
@@ -456,17 +497,11 @@ async fn start(
     }
     let config = options.preset.raft(&hex::encode(options.cluster_id)).validate();
     let config = Arc::new(config.map_err(|error| Error::Raft(error.to_string()))?);
-    let append_timeout = Duration::from_millis(options.preset.election_ms().1);
-    let network = Network {
-        dialer: dialer.clone(),
-        acquaintances: acquaintances.clone(),
-        append_timeout,
-        blocking: blocking.clone(),
-    };
+    let network = Network { dialer: dialer.clone(), acquaintances: acquaintances.clone(), blocking: blocking.clone() };
     let seed = options.seed.unwrap_or_else(rand::random);
     let raft = seeded(seed, openraft::Raft::new(node, config, network, log.clone(), machine));
     let (raft, applied) = caught_up(raft, &mut to_enforce).await;
-    let raft = raft.map_err(|error| Error::Raft(error.to_string()))?;
+    let raft = raft.map_err(|error| or_fatal(Error::Raft(error.to_string())))?;
     acquaintances.look_at(&raft);
     // No elections before this broker has met enough of the others.
     raft.runtime_config().elect(false);
@@ -492,6 +527,7 @@ async fn start(
         raft,
         acquaintances,
         room,
+        disks: Disks::new(log.log().sync_times(), options.dir.log_path()),
         no_room: AtomicBool::new(false),
         stalled: AtomicBool::new(false),
         log,
@@ -568,6 +604,7 @@ fn spawn(
     let services = listen::Services {
         cluster: hex::encode(core.cluster_id),
         published: core.published.clone(),
+        dialer: core.dialer.clone(),
         peer,
         raft,
         others: options.services.unwrap_or_default(),
@@ -581,7 +618,7 @@ fn spawn(
     for job in [
         Job::vital("peer-listener", listen::serve(listener, services, core.stop.clone())),
         Job::vital("enforcement", enforce::run(core.clone(), options.enforcer, applied, to_enforce)),
-        Job::vital("enforcement-reports", enforce::report(core.clone())),
+        Job::vital("enforcement-reports", reports::report(core.clone())),
         Job::vital("proposals", leader::batch(core.clone(), queued)),
         Job::vital("cluster-time", leader::keep_time(core.clone())),
         Job::vital("lease", read::keep_lease(core.clone())),
@@ -592,7 +629,7 @@ fn spawn(
         Job::vital("state-writes", housekeeping::write_state(core.clone())),
         Job::restarting("event-retention", core.clone(), journal::keep).when(leads()),
         Job::restarting("older-events", core.clone(), journal::fetch_older),
-        Job::restarting("peer-connections", core.clone(), housekeeping::keep_connected),
+        Job::restarting("peer-connections", core.clone(), reach::keep_connected),
         Job::restarting("moved-peers", core.clone(), move |core| housekeeping::find_moved(core, look_at.clone())),
         Job::restarting("snapshots", core.clone(), housekeeping::keep_log_short),
         Job::restarting("expired-rows", core.clone(), housekeeping::forget),

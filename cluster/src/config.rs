@@ -23,7 +23,7 @@ use crate::transport::Transport;
 pub enum Preset {
     /// In one region.
     Lan,
-    /// In several regions, with a round trip of up to 150 ms.
+    /// In several regions, with a round trip of up to 600 ms.
     #[default]
     Wan,
     /// Tests and demonstrations, on machines that are slow at times.
@@ -34,8 +34,7 @@ pub enum Preset {
 }
 
 impl Preset {
-    /// Heartbeat interval, milliseconds. The consensus library abandons a heartbeat after one interval, so this must
-    /// exceed the round trip to a majority; otherwise no read is ever confirmed and no lease renewed.
+    /// Heartbeat interval, milliseconds.
     pub fn heartbeat_ms(self) -> u64 {
         match self {
             Self::Lan => 50,
@@ -102,7 +101,6 @@ impl Preset {
             max_payload_entries: 256,
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,
-            quorum_loss_probe_interval: Some(2 * election_timeout_max),
             enable_pre_vote: Some(true),
             enable_leader_restore: Some(false),
             ..openraft::Config::default()
@@ -175,7 +173,6 @@ mod tests {
             );
             assert_eq!((raft.enable_leader_restore, raft.enable_pre_vote), (Some(false), Some(true)));
             assert!(raft.heartbeat_interval * 2 < raft.election_timeout_min);
-            assert!(raft.quorum_loss_probe_interval.is_some());
         }
     }
 }

@@ -22,7 +22,7 @@ use crate::blocking::Blocking;
 use crate::clock::Clock;
 use crate::config::{LogLimits, Preset};
 use crate::dial::{Dialer, PeerChannel, Purpose};
-use crate::enforce::Reports;
+use crate::disks::Disks;
 use crate::error::{Error, Fatal};
 use crate::leader::{Holders, PeerClocks, Pending, Shares};
 use crate::lease::{Lease, surely_over_ms};
@@ -33,6 +33,7 @@ use crate::propose_stream::Streams;
 use crate::published::Published;
 use crate::raft_types::{Raft, TypeConfig};
 use crate::read::Rounds;
+use crate::reports::Reports;
 
 pub(crate) struct Core {
     pub(crate) node: u64,
@@ -49,6 +50,7 @@ pub(crate) struct Core {
     pub(crate) acquaintances: Acquaintances,
     /// The disks, if the stores use any.
     pub(crate) room: Option<Arc<Room>>,
+    pub(crate) disks: Disks,
     /// A disk is nearly full: this broker accepts no new writes.
     pub(crate) no_room: AtomicBool,
     /// A disk does not respond: this broker accepts no new writes.

@@ -13,10 +13,10 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::core::Core;
-use crate::dial::CONNECT_TIMEOUT;
+use crate::dial::{CONNECT_TIMEOUT, Purpose};
 use crate::metrics::PEER_DETOURS;
 
-/// How long a direct connection may take once one through another broker has succeeded.
+/// How long a direct connection may take once one through another broker has succeeded, besides its round trips.
 const DIRECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause between attempts to return to the direct way.
 const RETURN_INTERVAL: Duration = Duration::from_secs(2);
@@ -86,7 +86,8 @@ pub(crate) async fn search(core: Arc<Core>, node: u64) {
 async fn any_way(core: &Core, node: u64) -> Option<Detour> {
     let works = |detour: Detour| {
         let attempt = async move {
-            let connected = timeout(CONNECT_TIMEOUT, core.dialer.connect(node, Some(detour.clone()))).await;
+            let connected =
+                timeout(CONNECT_TIMEOUT, core.dialer.connect(node, Some(detour.clone()), Purpose::Raft)).await;
             if matches!(connected, Ok(Ok(_))) { Ok(detour) } else { Err(()) }
         };
         attempt.boxed()
@@ -108,7 +109,8 @@ async fn any_way(core: &Core, node: u64) -> Option<Detour> {
 }
 
 async fn is_direct(core: &Core, node: u64) -> bool {
-    matches!(timeout(DIRECT_TIMEOUT, core.dialer.connect(node, None)).await, Ok(Ok(_)))
+    let round_trips = 2 * core.dialer.links().to(node).last_round_trip();
+    matches!(timeout(DIRECT_TIMEOUT + round_trips, core.dialer.connect(node, None, Purpose::Raft)).await, Ok(Ok(_)))
 }
 
 async fn end_when_direct(core: Arc<Core>, node: u64, ended: CancellationToken) {

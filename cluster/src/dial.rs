@@ -18,11 +18,12 @@ use tonic::{Request, Status};
 use tower::service_fn;
 
 use crate::detour::{Detour, Detours};
+use crate::links::{Links, Way};
 use crate::listen::Claim;
-use crate::network::SNAPSHOT_IDLE_TIMEOUT;
 use crate::published::Published;
 use crate::transport::{Link, Steps, Stream, Transport};
 use crate::tunnel;
+use crate::watched::{PING_TIMEOUT, SILENCE_MAX, Side, TRANSFER_SILENCE_MAX, Watched};
 
 /// Connection timeout, handshake included.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -32,11 +33,15 @@ pub const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 pub const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 /// Largest HTTP/2 frame between brokers, bytes: an entry is written at once, not in pieces that each wake the receiver.
 pub(crate) const FRAME_BYTES_MAX: u32 = 1 << 20;
-// A link that silently drops everything must not block a connection for as long as TCP would.
+/// An idle connection is pinged, so that [`Watched`] notices a link that drops everything.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
-// On a slow link the answer queues behind snapshot data already sent.
-const KEEPALIVE_TIMEOUT_SNAPSHOT: Duration = SNAPSHOT_IDLE_TIMEOUT;
+/// The slowest link that a call with a deadline allows for: a quarter of the documented minimum, because transfers share it.
+const BYTES_PER_SECOND_MIN: u64 = 32 << 10;
+
+/// The time to add to the deadline of a call for the bytes that it moves between brokers.
+pub fn transfer_time(bytes: usize) -> Duration {
+    Duration::from_millis(bytes as u64 * 1_000 / BYTES_PER_SECOND_MIN)
+}
 
 /// A connection to another broker; each call on it identifies its caller. Connects on first use and reconnects after a
 /// failure.
@@ -66,13 +71,38 @@ pub(crate) fn epoch(state: &State) -> u32 {
 /// What a connection is for; each purpose has its own, so that none waits for another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Purpose {
+    /// Votes and heartbeats.
     Raft,
+    Log,
     Snapshot,
+    /// Leases, reports and other small calls.
     Control,
     Propose,
+    /// Small calls of the broker's other services.
     Extra,
+    /// Their large transfers.
+    Bulk,
     /// Carries connections to other brokers, and so never takes a detour itself.
     Tunnel,
+    /// The same for connections with large transfers.
+    BulkTunnel,
+}
+
+impl Purpose {
+    fn has_transfers(self) -> bool {
+        matches!(self, Self::Log | Self::Snapshot | Self::Propose | Self::Bulk | Self::BulkTunnel)
+    }
+
+    /// The silence that a connection tolerates while the broker answers on others. A transfer that is aborted starts
+    /// again, so it gets more time after each stall.
+    fn patience(self, stalls: u32) -> Duration {
+        match self {
+            // Older builds send no progress frames, and these can be many megabytes.
+            Self::Snapshot | Self::BulkTunnel => TRANSFER_SILENCE_MAX,
+            _ if self.has_transfers() => (Duration::from_secs(4) * (1 << stalls.min(3))).min(TRANSFER_SILENCE_MAX),
+            _ => SILENCE_MAX,
+        }
+    }
 }
 
 /// Returns the address to dial for a node instead of the given one, which it advertises or was learned from others.
@@ -94,6 +124,7 @@ struct Inner {
     found: RwLock<BTreeMap<u64, String>>,
     channels: Mutex<HashMap<(u64, Purpose), PeerChannel>>,
     detours: Detours,
+    links: Links,
     /// The one that created the dialer: in a broker, Raft's.
     runtime: Handle,
 }
@@ -116,6 +147,7 @@ impl Dialer {
                 found: RwLock::default(),
                 channels: Mutex::default(),
                 detours: Detours::default(),
+                links: Links::default(),
                 runtime: Handle::current(),
             }),
         }
@@ -142,13 +174,11 @@ impl Dialer {
     /// The channel to a node.
     pub(crate) fn channel(&self, node: u64, purpose: Purpose) -> PeerChannel {
         let mut channels = self.inner.channels.lock();
-        let is_bulky = matches!(purpose, Purpose::Snapshot | Purpose::Tunnel);
-        let timeout = if is_bulky { KEEPALIVE_TIMEOUT_SNAPSHOT } else { KEEPALIVE_TIMEOUT };
-        let target = if purpose == Purpose::Tunnel { Target::Directly(node) } else { Target::Node(node) };
         let connect = || {
             // A channel stays on the runtime that creates it, and Raft and the lease must not queue behind sessions.
-            let _entered = (!matches!(purpose, Purpose::Propose | Purpose::Extra)).then(|| self.inner.runtime.enter());
-            self.connect_lazy(target, timeout)
+            let is_for_raft = !matches!(purpose, Purpose::Propose | Purpose::Extra | Purpose::Bulk);
+            let _entered = is_for_raft.then(|| self.inner.runtime.enter());
+            self.connect_lazy(Target::Node(node, purpose))
         };
         channels.entry((node, purpose)).or_insert_with(connect).clone()
     }
@@ -163,17 +193,30 @@ impl Dialer {
         &self.inner.detours
     }
 
+    /// What the connections have shown about each broker.
+    pub(crate) fn links(&self) -> &Links {
+        &self.inner.links
+    }
+
     /// Returns true if connections can take detours.
     pub(crate) fn has_tunnels(&self) -> bool {
         self.inner.transport.steps().is_some()
     }
 
     /// Connects to a node, through another broker or directly.
-    pub(crate) async fn connect(&self, node: u64, detour: Option<Detour>) -> io::Result<Box<dyn Stream>> {
+    pub(crate) async fn connect(&self, node: u64, detour: Option<Detour>, purpose: Purpose) -> io::Result<Watched> {
         let address = self.inner.known_address(node)?;
-        let Some(detour) = detour else { return self.inner.connect_directly(node, &address).await };
-        let tunnel = tunnel::open(self.channel(detour.via, Purpose::Tunnel), node, detour.ended).await?;
-        stream_to(node, self.inner.steps()?.secure(tunnel, &address).await?, &address)
+        let (stream, way) = match detour {
+            None => (self.inner.connect_directly(node, &address).await?, Way::Direct),
+            Some(detour) => {
+                let carrier = if purpose.has_transfers() { Purpose::BulkTunnel } else { Purpose::Tunnel };
+                let tunnel = tunnel::open(self.channel(detour.via, carrier), node, detour.ended).await?;
+                (stream_to(node, self.inner.steps()?.secure(tunnel, &address).await?, &address)?, Way::Detour)
+            }
+        };
+        let link = self.inner.links.to(node);
+        let patience = purpose.patience(link.stalls());
+        Ok(Watched::new(stream, link, Side::Dialled { way, patience }))
     }
 
     /// Opens a connection to a node for another broker.
@@ -181,27 +224,32 @@ impl Dialer {
         self.inner.steps()?.open(&self.inner.known_address(node)?).await
     }
 
-    async fn reach(&self, target: &Target) -> io::Result<Box<dyn Stream>> {
+    async fn reach(&self, target: &Target) -> io::Result<Watched> {
         match *target {
-            Target::Address(ref address) => Ok(self.inner.transport.connect(address).await?.stream),
-            Target::Directly(node) => self.connect(node, None).await,
-            Target::Node(node) => match self.inner.detours.to(node) {
+            Target::Address(ref address) => {
+                let side = Side::Dialled { way: Way::Direct, patience: SILENCE_MAX };
+                Ok(Watched::new(self.inner.transport.connect(address).await?.stream, Arc::default(), side))
+            }
+            Target::Node(node, purpose @ (Purpose::Tunnel | Purpose::BulkTunnel)) => {
+                self.connect(node, None, purpose).await
+            }
+            Target::Node(node, purpose) => match self.inner.detours.to(node) {
                 None => tokio::select! {
                     biased;
-                    stream = self.connect(node, None) => stream,
-                    detour = self.inner.detours.found(node) => self.connect(node, detour).await,
+                    stream = self.connect(node, None, purpose) => stream,
+                    detour = self.inner.detours.found(node) => self.connect(node, detour, purpose).await,
                 },
-                detour => self.connect(node, detour).await,
+                detour => self.connect(node, detour, purpose).await,
             },
         }
     }
 
     /// A channel to whichever broker of this cluster listens at an address.
     pub(crate) fn channel_to_address(&self, address: &str) -> PeerChannel {
-        self.connect_lazy(Target::Address(address.to_owned()), KEEPALIVE_TIMEOUT)
+        self.connect_lazy(Target::Address(address.to_owned()))
     }
 
-    fn connect_lazy(&self, target: Target, keepalive_timeout: Duration) -> PeerChannel {
+    fn connect_lazy(&self, target: Target) -> PeerChannel {
         let dialer = self.clone();
         let connector = service_fn(move |_| {
             let (dialer, target) = (dialer.clone(), target.clone());
@@ -214,7 +262,7 @@ impl Dialer {
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .max_frame_size(FRAME_BYTES_MAX)
             .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-            .keep_alive_timeout(keepalive_timeout)
+            .keep_alive_timeout(PING_TIMEOUT)
             .keep_alive_while_idle(true)
             .connect_with_connector_lazy(connector);
         InterceptedService::new(channel, self.inner.stamp.clone())
@@ -223,9 +271,7 @@ impl Dialer {
 
 #[derive(Clone)]
 enum Target {
-    Node(u64),
-    /// A node, without a detour.
-    Directly(u64),
+    Node(u64, Purpose),
     Address(String),
 }
 

@@ -198,6 +198,17 @@ pub enum Fatal {
         /// The last change of the failed attempt.
         index: u64,
     },
+    /// Applying a committed entry panicked. It does so on every broker of this build, and after every restart.
+    #[error(
+        "applying log entry {index} panicked ({panic}): install a build that fixes this, or stop all brokers and run \
+         `selvedge cluster recover`, which leaves the command out"
+    )]
+    Panicked {
+        /// Index of the entry.
+        index: u64,
+        /// The message of the panic.
+        panic: String,
+    },
     /// A job without which the broker cannot work has failed.
     #[error(transparent)]
     Job(jobs::Failure),
@@ -212,6 +223,7 @@ impl Fatal {
             Self::Enforcing { .. } => "SE0103",
             Self::Removed => "SE0104",
             Self::Newer { .. } => "SE0105",
+            Self::Panicked { .. } => "SE0107",
             Self::NoSpace(_) => "SE0111",
             Self::DiskStalled { .. } => "SE0112",
             Self::ReadOnly(_) => "SE0115",

@@ -7,23 +7,25 @@ use openraft::async_runtime::WatchReceiver as _;
 use selvedge_domain::command::{Expire, Forget, RemoveEnded};
 use selvedge_domain::end_date::Schedule;
 use selvedge_domain::{Asker, Body};
-use selvedge_proto::peer as wire;
 
 use crate::blocking::Abandoned;
 use crate::core::Core;
-use crate::dial::{CONNECT_TIMEOUT, Purpose};
+use crate::dial::CONNECT_TIMEOUT;
 use crate::metrics::LOG_SINCE_SNAPSHOT_BYTES;
 use crate::status::Gauges;
+use crate::trouble::Followers;
 
 const INTERVAL: Duration = Duration::from_millis(250);
-const CONNECTED_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Updates the gauges, and stops this broker if Raft has stopped.
+/// Updates the gauges and what is known about the links, and stops this broker if Raft has stopped.
 pub(crate) async fn watch(core: Arc<Core>) {
     let mut gauges = Gauges::new(&core);
+    let mut followers = Followers::default();
     while core.pause(INTERVAL).await.is_ok() {
         let metrics = core.metrics();
         gauges.set(&core);
+        crate::reach::check_majority(&core);
+        followers.check(&core);
         if let Err(fatal) = metrics.running_state {
             core.fail(core.why_raft_stopped(&fatal));
             return;
@@ -187,26 +189,6 @@ pub(crate) async fn expire(core: Arc<Core>) -> Result<(), Abandoned> {
         }
     }
     Ok(())
-}
-
-/// Keeps Raft's connections to the other voters open, also between two followers: after the leader dies, an election
-/// takes less time than connecting. Looks for a detour to any that does not answer, and as leader to learners too.
-pub(crate) async fn keep_connected(core: Arc<Core>) {
-    while core.next_round(CONNECTED_INTERVAL).await {
-        let (voters, leads) = (core.voters(), core.leads());
-        let is_needed = |peer: &u64| leads || voters.contains(peer) || core.dialer.detours().to(*peer).is_some();
-        for peer in core.members().into_iter().filter(|peer| *peer != core.node && is_needed(peer)) {
-            let core = core.clone();
-            core.clone().tasks.spawn(async move {
-                let mut client = core.peer_client(peer, Purpose::Raft);
-                let mut request = tonic::Request::new(wire::ClockRequest {});
-                request.set_timeout(CONNECTED_INTERVAL);
-                if !matches!(tokio::time::timeout(CONNECTED_INTERVAL, client.clock(request)).await, Ok(Ok(_))) {
-                    crate::detour::search(core, peer).await;
-                }
-            });
-        }
-    }
 }
 
 /// Interval between searches for brokers that have moved.

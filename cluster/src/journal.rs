@@ -42,7 +42,7 @@ const HOLDERS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Rows of one piece.
 const PIECE_ROWS: u64 = 1_024;
 /// Bytes of rows in one message; a larger row gets a message of its own.
-const PART_BYTES: usize = 1 << 20;
+const PART_BYTES: usize = 64 << 10;
 /// Bytes of rows read at a time to compute a hash. Small, because each machine that connects may need one.
 const HASH_READ_BYTES: usize = 32 << 10;
 

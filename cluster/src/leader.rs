@@ -7,10 +7,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
+use openraft::type_config::alias::SerdeInstantOf;
 use parking_lot::Mutex;
 use prost::Message as _;
 use selvedge_domain::command::{COMMAND_BYTES_MAX, layout_since};
@@ -22,7 +24,7 @@ use tokio::time::Instant;
 use tonic::Request;
 
 use crate::core::Core;
-use crate::dial::Purpose;
+use crate::dial::{Purpose, transfer_time};
 use crate::lease::surely_over_ms;
 use crate::listen::Caller;
 use crate::membership::{self, MEMBERS_MAX};
@@ -52,8 +54,10 @@ pub const ENTRY_INTERVAL: Duration = Duration::from_millis(50);
 const ANSWERS_AT_ONCE: usize = 64;
 /// Retry delay sent with a busy answer.
 pub(crate) const BUSY_RETRY_AFTER_MS: u64 = 100;
-/// After this time an entry's commands are answered *unknown* and no longer block those behind them.
+/// After this time, plus that for its bytes, an entry's commands are answered *unknown* and no longer block those behind them.
 const ENTRY_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long an entry waits for the answer to a heartbeat.
+const HEARTBEAT_WAIT: Duration = Duration::from_secs(1);
 /// With nothing else to write, a tick advances cluster time at this interval.
 pub const TICK_INTERVAL_MS: u64 = 10_000;
 /// A leader whose clock is further than this from the median does not stamp entries.
@@ -170,6 +174,9 @@ pub(crate) async fn batch(core: Arc<Core>, mut queue: mpsc::Receiver<Pending>) {
             answer_all(batch.into_iter().map(|pending| pending.answer).collect(), || Answer::NotLeader(None));
             continue;
         }
+        if is_unconfirmed(&core) {
+            Box::pin(wait_for_heartbeat(&core)).await;
+        }
         let batch = without_impostors(&core, batch);
         if batch.is_empty() {
             continue;
@@ -186,6 +193,7 @@ pub(crate) async fn batch(core: Arc<Core>, mut queue: mpsc::Receiver<Pending>) {
         let (commands, answers): (Vec<_>, Vec<_>) =
             batch.into_iter().map(|pending| (pending.command, pending.answer)).unzip();
         let entry = Batch(wire::Batch { time_ms, commands }.encode_to_vec().into());
+        let timeout = ENTRY_TIMEOUT + transfer_time(entry.0.len());
         let (responder, written) = ProgressResponder::complete_only();
         if core.raft.write(entry).with_leader(leader).responder(responder).await.is_err() {
             answer_all(answers, || Answer::Unknown);
@@ -194,14 +202,14 @@ pub(crate) async fn batch(core: Arc<Core>, mut queue: mpsc::Receiver<Pending>) {
         if is_barrier {
             // An entry stamped before a rewind is applied would bring the wrong time back. The senders of later
             // commands must be checked against the state after an emergency rotation.
-            land(written, answers).await;
+            land(written, answers, timeout).await;
             // The entry may have timed out, and still be committed later.
             caught_up = None;
             continue;
         }
         let landed = landed.clone();
         core.tasks.spawn(async move {
-            land(written, answers).await;
+            land(written, answers, timeout).await;
             drop(flight);
             landed.notify_one();
         });
@@ -219,6 +227,23 @@ async fn applies_whole_log(core: &Core, leader: LeaderId) -> bool {
     matches!(core.stop.run_until_cancelled(tokio::time::timeout(VERIFY_WAIT, wait)).await, Some(Ok(true)))
 }
 
+/// Returns true if Raft would refuse an entry, because the last heartbeat that a majority answered was sent too long
+/// ago. With distant followers that is so for part of each round trip.
+fn is_unconfirmed(core: &Core) -> bool {
+    let metrics = core.raft.metrics();
+    let metrics = metrics.borrow_watched();
+    let is_old =
+        |sent: SerdeInstantOf<TypeConfig>| sent.elapsed() >= Duration::from_millis(core.preset.election_ms().1);
+    metrics.last_quorum_acked.is_some_and(is_old) && metrics.membership_config.membership().voter_ids().count() > 1
+}
+
+async fn wait_for_heartbeat(core: &Core) {
+    let mut metrics = core.raft.metrics();
+    let is_due = || is_unconfirmed(core) && !core.dialer.links().is_cut_off();
+    // Otherwise Raft refuses the entry, and the proposers try again.
+    let _ = tokio::time::timeout(HEARTBEAT_WAIT, async { while is_due() && metrics.changed().await.is_ok() {} }).await;
+}
+
 /// Drops the commands whose sender an emergency rotation has exposed while they waited: a thief could publish a sealing
 /// key in a member's name, or make itself an owner. A genuine broker retries over a new connection.
 fn without_impostors(core: &Core, mut batch: Vec<Pending>) -> Vec<Pending> {
@@ -233,8 +258,9 @@ fn without_impostors(core: &Core, mut batch: Vec<Pending>) -> Vec<Pending> {
 async fn land<E>(
     written: impl Future<Output = Result<ClientWriteResult<TypeConfig>, E>>,
     answers: Vec<oneshot::Sender<Answer>>,
+    timeout: Duration,
 ) {
-    match tokio::time::timeout(ENTRY_TIMEOUT, written).await {
+    match tokio::time::timeout(timeout, written).await {
         Ok(Ok(Ok(response))) => {
             for (number, (answer, outcome)) in (1..).zip(answers.into_iter().zip(response.data)) {
                 let _ = answer.send(Answer::Outcome(outcome));
@@ -557,7 +583,7 @@ mod tests {
     async fn commands_of_an_entry_that_gets_no_result_are_answered_unknown() {
         let (answer, answered) = oneshot::channel();
         let written = std::future::pending::<Result<_, ()>>();
-        tokio::time::timeout(2 * ENTRY_TIMEOUT, land(written, vec![answer]))
+        tokio::time::timeout(2 * ENTRY_TIMEOUT, land(written, vec![answer], ENTRY_TIMEOUT))
             .await
             .expect("commands behind them continue");
         assert!(matches!(answered.await, Ok(Answer::Unknown)));

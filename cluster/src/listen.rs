@@ -28,11 +28,12 @@ use tonic::service::Routes;
 use tonic::{Request, Status};
 use tower::Service as _;
 
-use crate::dial::{CONNECTION_WINDOW_BYTES, FRAME_BYTES_MAX, STREAM_WINDOW_BYTES, epoch, node_of};
+use crate::dial::{CONNECTION_WINDOW_BYTES, Dialer, FRAME_BYTES_MAX, STREAM_WINDOW_BYTES, epoch, node_of};
 use crate::metrics::PEER_REFUSED_TOTAL;
 use crate::published::Published;
 use crate::service::{PeerService, RaftService};
 use crate::transport::{Handshake, Link, Listener, Stream};
+use crate::watched::{PING_TIMEOUT, Side, Watched};
 
 /// Timeout of a handshake on the peer listener.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -134,6 +135,7 @@ impl Caller {
 pub(crate) struct Services {
     pub(crate) cluster: String,
     pub(crate) published: Arc<Published>,
+    pub(crate) dialer: Dialer,
     pub(crate) peer: PeerServer<PeerService>,
     pub(crate) raft: RaftServer<RaftService>,
     /// What the broker registers next to this crate's services.
@@ -266,6 +268,7 @@ async fn shake(handshake: Handshake) -> io::Result<(Box<dyn Stream>, Caller)> {
 /// Answers calls on an authenticated connection, until this broker stops or the caller is removed.
 async fn converse(stream: Box<dyn Stream>, caller: Caller, services: Arc<Services>, stop: CancellationToken) {
     let call = |request: http::Request<Incoming>| services.call(&caller, request.map(Body::new));
+    let stream = Watched::new(stream, services.dialer.links().to(caller.node), Side::Accepted);
     let connection = server().serve_connection(TokioIo::new(stream), hyper::service::service_fn(call));
     tokio::pin!(connection);
     let served = tokio::select! {
@@ -291,6 +294,7 @@ fn server() -> http2::Builder<TokioExecutor> {
         // Otherwise 20 calls that time out while this broker is busy close the connection, and fail all others on it.
         .max_pending_accept_reset_streams(STREAMS_PER_CONNECTION_MAX as usize)
         .keep_alive_interval(KEEPALIVE_INTERVAL)
+        .keep_alive_timeout(PING_TIMEOUT)
         // gRPC does not need it.
         .auto_date_header(false);
     builder

@@ -13,8 +13,9 @@ use crate::blocking::Blocking;
 use crate::convert;
 use crate::raft_types::{Entry, LogId, TypeConfig, Vote};
 
-/// Bytes of entries in one append call between brokers; a single larger entry is sent alone.
-pub const APPEND_BYTES_MAX: usize = 2 << 20;
+/// Bytes of entries in one append; a single larger entry is sent alone. Appends are small and pipelined, so that a
+/// connection that breaks loses little.
+const APPEND_BYTES_MAX: usize = 64 << 10;
 
 /// Raft's log. Clones share it.
 #[derive(Clone)]

@@ -15,7 +15,7 @@ use openraft::OptionalSend;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use prost::Message as _;
 use selvedge_domain::state::{LoadError, Meta};
-use selvedge_domain::{Changes, Envelope, Outcome, RowChange, State};
+use selvedge_domain::{Changes, Command, Envelope, Outcome, RowChange, State};
 use selvedge_proto::peer as wire;
 use selvedge_storage::state::{ApplyBatch, StateStore};
 use tokio::sync::watch;
@@ -23,12 +23,12 @@ use tokio::sync::watch;
 use crate::blocking::{Blocking, Worker};
 use crate::convert::{self, invalid};
 use crate::error::Fatal;
-use crate::journal;
 use crate::metrics::{APPLIED_INDEX, APPLY_SECONDS};
 use crate::published::{HashesAt, Published};
 use crate::raft_types::{Batch, Entry, LogId, Payload, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::snapshot::{SnapshotData, Snapshots, decode_meta};
-use crate::version;
+use crate::trouble::Cause;
+use crate::{journal, trial, version};
 
 /// Entries applied with one write.
 const APPLY_ENTRIES_MAX: usize = 64;
@@ -144,6 +144,11 @@ impl Machine {
         };
         let (state, applied, done) = self.worker.run(apply).await?;
         self.applied = applied;
+        let apply_ms = begun.elapsed().as_millis() as u64;
+        if apply_ms >= trial::BUDGET_MS_MIN {
+            tracing::warn!(code = "SE0106", apply_ms, index = done.last_index, "applying committed entries was slow");
+            self.published.noticed.event(Cause::SlowApplyMs(apply_ms));
+        }
         let last = (state.clone(), done.events.clone());
         self.published_last[1] = std::mem::replace(&mut self.published_last[0], last);
         self.published.advance(state, done.last_index, done.events, done.hashes).await;
@@ -188,10 +193,17 @@ impl Applied {
         fatal: &watch::Sender<Option<Fatal>>,
     ) -> io::Result<Vec<Outcome>> {
         self.last = Some(entry.log_id);
-        let outcomes = decide(&mut self.state, &mut self.membership, entry, changes).map_err(|error| match error {
-            Undecided::Newer(newer) => must_stop(newer, fatal),
-            Undecided::Damaged(error) => error,
+        let index = entry.log_id.index;
+        let batch = read_entry(&mut self.membership, entry).map_err(|error| match error {
+            Unreadable::Newer(newer) => must_stop(newer, fatal),
+            Unreadable::Damaged(error) => error,
         })?;
+        let outcomes = match batch {
+            // Skipping the entry would make this broker differ from one whose build can apply it.
+            Some((time_ms, commands)) => trial::apply(&mut self.state, time_ms, &commands, changes)
+                .map_err(|panic| must_stop(Fatal::Panicked { index, panic }, fatal))?,
+            None => Vec::new(),
+        };
         if *self.membership.log_id() == self.last {
             published.change_members(self.members());
         }
@@ -242,35 +254,32 @@ fn must_stop(fatal: Fatal, to: &watch::Sender<Option<Fatal>>) -> io::Error {
     io::Error::other(fatal)
 }
 
-/// Why an entry cannot be applied.
+/// Why an entry cannot be read.
 #[derive(Debug)]
-pub(crate) enum Undecided {
+pub(crate) enum Unreadable {
     /// It needs a newer build.
     Newer(Fatal),
     /// No leader writes such an entry.
     Damaged(io::Error),
 }
 
-/// Decides the commands of an entry, or adopts its membership.
-pub(crate) fn decide(
-    state: &mut State,
+/// Returns the time and the commands of an entry, or adopts its membership.
+pub(crate) fn read_entry(
     membership: &mut StoredMembership,
     entry: Entry,
-    changes: &mut Changes,
-) -> Result<Vec<Outcome>, Undecided> {
+) -> Result<Option<(u64, Vec<Command>)>, Unreadable> {
     match entry.payload {
-        Payload::Blank => Ok(Vec::new()),
+        Payload::Blank => Ok(None),
         Payload::Membership(new) => {
             *membership = StoredMembership::new(Some(entry.log_id), new);
-            Ok(Vec::new())
+            Ok(None)
         }
         Payload::Normal(Batch(bytes)) => {
             let batch = wire::Batch::decode(bytes);
-            let batch = batch.map_err(|_| Undecided::Damaged(invalid("the entry is not a batch")))?;
+            let batch = batch.map_err(|_| Unreadable::Damaged(invalid("the entry is not a batch")))?;
             // A command unknown to this build must not be skipped: the other brokers may know it.
             let commands = batch.commands.iter().map(|command| version::read(command));
-            let commands = commands.collect::<Result<Vec<_>, _>>().map_err(Undecided::Newer)?;
-            Ok(state.apply_all(batch.time_ms, &commands, changes))
+            Ok(Some((batch.time_ms, commands.collect::<Result<_, _>>().map_err(Unreadable::Newer)?)))
         }
     }
 }

@@ -8,6 +8,10 @@ pub const CREDENTIALS_REFUSED_TOTAL: &str = "selvedge_cluster_credentials_refuse
 pub const PROPOSALS_TOTAL: &str = "selvedge_cluster_proposals_total";
 /// Time from proposal to answer.
 pub const PROPOSAL_SECONDS: &str = "selvedge_cluster_proposal_seconds";
+/// CPU time of the trial of a command.
+pub const TRIAL_SECONDS: &str = "selvedge_cluster_trial_seconds";
+/// Commands refused after their trial, by `reason` (`slow`, `panic`).
+pub const TRIALS_REFUSED_TOTAL: &str = "selvedge_cluster_trials_refused_total";
 /// Commands per entry.
 pub const ENTRY_COMMANDS: &str = "selvedge_cluster_entry_commands";
 /// Commands waiting on the leader to be put into an entry.
@@ -56,6 +60,8 @@ pub const CLOCK_OFFSET_MS: &str = "selvedge_cluster_clock_offset_milliseconds";
 pub const DISK_USED_PERCENT: &str = "selvedge_cluster_disk_used_percent";
 /// Age of the oldest pending write to the log or the state.
 pub const DISK_WAITING_SECONDS: &str = "selvedge_cluster_disk_waiting_seconds";
+/// 1 while a disk of this broker is slow or stalled.
+pub const DISK_SLOW: &str = "selvedge_cluster_disk_slow";
 /// Number of times that another broker's state was found to differ from this one's.
 pub const STATE_DIFFERS_TOTAL: &str = "selvedge_cluster_state_differs_total";
 
@@ -81,6 +87,9 @@ pub fn describe() {
     );
     describe_counter!(PROPOSALS_TOTAL, "commands proposed on this broker, by outcome");
     describe_histogram!(PROPOSAL_SECONDS, Unit::Seconds, "time from proposal to response");
+    describe_histogram!(TRIAL_SECONDS, Unit::Seconds, "CPU time to try a command before it is proposed");
+    describe_counter!(TRIALS_REFUSED_TOTAL, "commands refused because their trial took too long or panicked");
+    describe_gauge!(DISK_SLOW, "1 while a disk of this broker is slow or stalled");
     describe_histogram!(ENTRY_COMMANDS, Unit::Count, "commands per entry");
     describe_gauge!(QUEUE_COMMANDS, Unit::Count, "commands waiting to be put into an entry");
     describe_counter!(
@@ -122,6 +131,9 @@ pub fn describe() {
     metrics::counter!(JOURNAL_DIFFERS_TOTAL).increment(0);
     for outcome in ["done", "refused", "unknown", "busy", "unavailable"] {
         metrics::counter!(PROPOSALS_TOTAL, "outcome" => outcome).increment(0);
+    }
+    for reason in ["slow", "panic"] {
+        metrics::counter!(TRIALS_REFUSED_TOTAL, "reason" => reason).increment(0);
     }
     for outcome in ["renewed", "failed"] {
         metrics::counter!(LEASE_RENEWALS_TOTAL, "outcome" => outcome).increment(0);

@@ -1,9 +1,11 @@
 //! Raft's network: one gRPC client per broker.
+//!
+//! **Invariant:** votes and heartbeats share no connection with entries or snapshots.
+//! **Invariant:** appends and snapshots have no deadline. They fail with their connection: see [`crate::watched`].
 
 use std::collections::VecDeque;
 use std::future::Future;
 use std::io::{self, Write};
-use std::pin::Pin;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, ready};
@@ -12,38 +14,37 @@ use futures::{FutureExt as _, Stream, StreamExt as _, TryFutureExt as _, TryStre
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, ConflictHint, SnapshotResponse, TransferLeaderError,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{EmptyNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use prost::Message as _;
 use selvedge_proto::cause::describe;
 use selvedge_proto::peer as wire;
 use selvedge_proto::peer::raft_client::RaftClient;
-use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, Sleep};
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status};
 
-use crate::acquaintance::{Acquaintances, GREET_TIMEOUT};
+use crate::acquaintance::Acquaintances;
 use crate::blocking::Blocking;
 use crate::convert;
 use crate::dial::{Dialer, PeerChannel, Purpose};
 use crate::metrics::SNAPSHOTS_TOTAL;
 use crate::raft_types::{LogId, Snapshot, TypeConfig, Vote};
 use crate::snapshot::SnapshotData;
+use crate::watched::SILENCE_MAX;
 
 /// Largest message between brokers, bytes; larger ones are refused.
 pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
-/// Appends in flight to one broker; each carries entries up to a bound.
-pub(crate) const APPENDS_UNANSWERED_MAX: usize = 8;
-/// The answer to an append may take longer by the time it takes to send its entries over a link of this speed.
-const APPEND_BYTES_PER_SECOND_MIN: usize = 1 << 20;
+/// Appends in flight to one broker, and their bytes; a larger append is sent alone.
+pub(crate) const APPENDS_UNANSWERED_MAX: usize = 64;
+const UNANSWERED_BYTES_MAX: usize = 4 << 20;
 /// Bytes in one chunk of a snapshot. Keepalives pass between two chunks, even on a slow link.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 64 << 10;
 /// Chunks of a snapshot queued for sending.
 const SNAPSHOT_CHUNKS_MAX: usize = 16;
-/// A snapshot transfer that makes no progress for this long is aborted.
+/// The receiver of a snapshot gives up if no chunk arrives for this long.
 pub(crate) const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time to verify and install a snapshot after it was sent completely. If the broker is gone, its connection shows
 /// that.
@@ -54,24 +55,17 @@ const SNAPSHOT_INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 pub(crate) struct Network {
     pub(crate) dialer: Dialer,
     pub(crate) acquaintances: Acquaintances,
-    /// Appends are abandoned if none of them is answered for this long, on top of the time it takes to send them.
-    /// Longer than a heartbeat, because entries take time.
-    pub(crate) append_timeout: Duration,
     pub(crate) blocking: Blocking,
 }
 
 impl Network {
-    fn client(&self, target: u64, purpose: Purpose) -> Client {
-        let raft = RaftClient::new(self.dialer.channel(target, purpose))
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        Client {
-            raft,
-            target,
-            acquaintances: self.acquaintances.clone(),
-            append_timeout: self.append_timeout,
-            blocking: self.blocking.clone(),
-        }
+    fn client(&self, target: u64, transfers: Purpose) -> Client {
+        let connect = |purpose| {
+            RaftClient::new(self.dialer.channel(target, purpose))
+                .max_decoding_message_size(MESSAGE_BYTES_MAX)
+                .max_encoding_message_size(MESSAGE_BYTES_MAX)
+        };
+        Client { raft: connect(Purpose::Raft), transfers: connect(transfers), target, network: self.clone() }
     }
 }
 
@@ -79,7 +73,11 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Client;
 
     async fn new_client(&mut self, target: u64, _node: &EmptyNode) -> Client {
-        self.client(target, Purpose::Raft)
+        self.client(target, Purpose::Log)
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, _node: &EmptyNode) -> Client {
+        self.client(target, if crate::planted::is("transfers-hide-progress") { Purpose::Log } else { Purpose::Raft })
     }
 
     async fn new_snapshot_client(&mut self, target: u64, _node: &EmptyNode) -> Client {
@@ -90,15 +88,15 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 /// Calls one broker.
 pub(crate) struct Client {
     raft: RaftClient<PeerChannel>,
+    /// For appends and snapshots.
+    transfers: RaftClient<PeerChannel>,
     target: u64,
-    acquaintances: Acquaintances,
-    append_timeout: Duration,
-    blocking: Blocking,
+    network: Network,
 }
 
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 
-/// Waits for an answer no longer than Raft would.
+/// Waits for an answer.
 async fn call<T>(answer: impl Future<Output = Result<Response<T>, Status>>, timeout: Duration) -> RpcResult<T> {
     match tokio::time::timeout(timeout, answer).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
@@ -121,9 +119,9 @@ fn malformed(error: &io::Error) -> RPCError<TypeConfig> {
     RPCError::Network(NetworkError::new(error))
 }
 
-fn timed<T>(message: T, timeout: Duration) -> Request<T> {
+fn timed<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
-    request.set_timeout(timeout);
+    request.set_timeout(SILENCE_MAX);
     request
 }
 
@@ -142,29 +140,25 @@ fn vote_reply(reply: &wire::VoteReply) -> RpcResult<VoteResponse<TypeConfig>> {
 
 impl Client {
     /// Greets the other broker, unless the two have met.
-    async fn meet(&self, timeout: Duration) -> RpcResult<()> {
-        if self.acquaintances.has_met(self.target) {
+    async fn meet(&self) -> RpcResult<()> {
+        if self.network.acquaintances.has_met(self.target) {
             return Ok(());
         }
-        let greeting = timed(self.acquaintances.greeting(self.target), timeout);
-        let reply = call(self.raft.clone().greet(greeting), timeout).await?;
-        self.acquaintances.answered(self.target, reply).map_err(|status| rpc_error(&status))
+        let greeting = timed(self.network.acquaintances.greeting(self.target));
+        let reply = call(self.raft.clone().greet(greeting), SILENCE_MAX).await?;
+        self.network.acquaintances.answered(self.target, reply).map_err(|status| rpc_error(&status))
     }
 
-    /// Waits for an answer, after a greeting if one is due.
-    async fn ask<T>(
-        &self,
-        timeout: Duration,
-        answer: impl Future<Output = Result<Response<T>, Status>>,
-    ) -> RpcResult<T> {
-        self.meet(timeout).await?;
-        call(async { answer.await.inspect_err(|status| self.refused(status)) }, timeout).await
+    /// Waits for an answer, after a greeting if one is due. Raft can use one that comes later than it asks for.
+    async fn ask<T>(&self, answer: impl Future<Output = Result<Response<T>, Status>>) -> RpcResult<T> {
+        self.meet().await?;
+        call(async { answer.await.inspect_err(|status| self.refused(status)) }, SILENCE_MAX).await
     }
 
     fn refused(&self, status: &Status) {
         if status.code() == Code::FailedPrecondition {
             // The other broker has restarted.
-            self.acquaintances.part(self.target);
+            self.network.acquaintances.part(self.target);
         }
     }
 
@@ -172,14 +166,13 @@ impl Client {
     async fn open(
         &self,
         requests: ReceiverStream<wire::AppendRequest>,
-        timeout: Duration,
     ) -> RpcResult<impl Stream<Item = RpcResult<wire::AppendReply>> + Send + use<'_>> {
-        self.meet(timeout).await?;
+        self.meet().await?;
         let failed = |status: Status| {
             self.refused(&status);
             rpc_error(&status)
         };
-        let replies = self.raft.clone().append(requests).await.map_err(failed)?;
+        let replies = self.transfers.clone().append(requests).await.map_err(failed)?;
         Ok(replies.into_inner().map_err(failed))
     }
 }
@@ -200,14 +193,12 @@ impl RaftNetworkV2<TypeConfig> for Client {
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<AppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
-        // Raft itself limits how long it waits for a heartbeat.
-        let timeout = option.soft_ttl().max(self.append_timeout);
-        let appends = Appends::new(self, input, timeout);
+        let appends = Appends::new(self, input);
         // Raft reads a stream that it has given up to its end, so a failure must be the last item.
         let answers = stream::unfold(Some(appends), |appends| async move {
             let mut appends = appends?;
@@ -218,12 +209,11 @@ impl RaftNetworkV2<TypeConfig> for Client {
         ready(Ok(answers.boxed())).boxed()
     }
 
-    async fn vote(&mut self, rpc: VoteRequest<TypeConfig>, option: RPCOption) -> RpcResult<VoteResponse<TypeConfig>> {
-        let timeout = option.soft_ttl();
+    async fn vote(&mut self, rpc: VoteRequest<TypeConfig>, _option: RPCOption) -> RpcResult<VoteResponse<TypeConfig>> {
         let mut raft = self.raft.clone();
-        let reply = vote_reply(&self.ask(timeout, raft.vote(timed(vote_request(&rpc), timeout))).await?)?;
+        let reply = vote_reply(&self.ask(raft.vote(timed(vote_request(&rpc)))).await?)?;
         if reply.vote_granted {
-            self.acquaintances.granted(self.target, &rpc.vote);
+            self.network.acquaintances.granted(self.target, &rpc.vote);
         }
         Ok(reply)
     }
@@ -231,11 +221,10 @@ impl RaftNetworkV2<TypeConfig> for Client {
     async fn pre_vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        let timeout = option.soft_ttl();
         let mut raft = self.raft.clone();
-        vote_reply(&self.ask(timeout, raft.pre_vote(timed(vote_request(&rpc), timeout))).await?)
+        vote_reply(&self.ask(raft.pre_vote(timed(vote_request(&rpc)))).await?)
     }
 
     async fn full_snapshot(
@@ -245,7 +234,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        self.meet(GREET_TIMEOUT).await?;
+        self.meet().await?;
         let installed = snapshot.meta.last_log_id;
         let (chunks, stream) = mpsc::channel(SNAPSHOT_CHUNKS_MAX);
         let head = wire::SnapshotHead {
@@ -253,21 +242,24 @@ impl RaftNetworkV2<TypeConfig> for Client {
             last: snapshot.meta.last_log_id.as_ref().map(convert::log_id),
             membership: Some(convert::stored_membership(&snapshot.meta.last_membership)),
         };
-        let exported = selvedge_proto::spawn(export(self.blocking.clone(), snapshot, head, chunks));
-        let (progress, moved) = watch::channel(());
-        let stream = ReceiverStream::new(stream).inspect(move |_| progress.send_modify(|()| ()));
+        let exported = selvedge_proto::spawn(export(self.network.blocking.clone(), snapshot, head, chunks));
+        let too_late = async {
+            if let Ok(Err(error)) = exported.await {
+                tracing::debug!(%error, "the snapshot was not sent completely");
+            }
+            tokio::time::sleep(SNAPSHOT_INSTALL_TIMEOUT).await;
+        };
         let reply = tokio::select! {
             closed = cancel => return Err(closed.into()),
-            reply = installed_by(self.raft.snapshot(stream), moved) => reply?,
+            () = too_late => return Err(RPCError::Network(NetworkError::from_string("timed out")).into()),
+            reply = self.transfers.snapshot(ReceiverStream::new(stream)) => reply,
         };
-        if let Ok(Err(error)) = exported.await {
-            tracing::debug!(%error, "the snapshot was answered before it was sent completely");
-        }
+        let reply = reply.map_err(|status| rpc_error(&status))?.into_inner();
         ::metrics::counter!(SNAPSHOTS_TOTAL, "kind" => "sent").increment(1);
         let answered = convert::vote_back(reply.vote.as_ref()).map_err(|error| malformed(&error))?;
         // A broker that follows another leader by then has installed nothing.
         if answered == vote {
-            self.acquaintances.holds(self.target, installed, installed);
+            self.network.acquaintances.holds(self.target, installed, installed);
         }
         Ok(SnapshotResponse::new(answered))
     }
@@ -275,16 +267,15 @@ impl RaftNetworkV2<TypeConfig> for Client {
     async fn transfer_leader(
         &mut self,
         req: TransferLeaderRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> RpcResult<TransferLeaderResponse<TypeConfig>> {
         let request = wire::TransferRequest {
             from: Some(convert::vote(req.from_leader())),
             to: *req.to_node_id(),
             last: req.last_log_id().map(convert::log_id),
         };
-        let timeout = option.soft_ttl();
         let mut raft = self.raft.clone();
-        let reply = self.ask(timeout, raft.transfer_leader(timed(request, timeout))).await?;
+        let reply = self.ask(raft.transfer_leader(timed(request))).await?;
         use wire::transfer_reply::Result as Reply;
         let vote = |vote: Option<wire::Vote>| convert::vote_back(vote.as_ref()).map_err(|error| malformed(&error));
         match reply.result {
@@ -314,10 +305,7 @@ struct Appends<'a, S> {
     requests: Option<mpsc::Sender<wire::AppendRequest>>,
     replies: BoxStream<'a, RpcResult<wire::AppendReply>>,
     unanswered: VecDeque<Unanswered>,
-    timeout: Duration,
-    /// Since when nothing has been answered although something is in flight.
-    waits_since: Instant,
-    overdue: Pin<Box<Sleep>>,
+    unanswered_bytes: usize,
 }
 
 /// A request in flight.
@@ -328,44 +316,35 @@ struct Unanswered {
 }
 
 impl<'a, S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Appends<'a, S> {
-    fn new(to: &'a Client, input: S, timeout: Duration) -> Self {
+    fn new(to: &'a Client, input: S) -> Self {
         let (requests, to_write) = mpsc::channel(APPENDS_UNANSWERED_MAX);
         Self {
             to,
             input,
             begun: false,
             requests: Some(requests),
-            replies: to.open(ReceiverStream::new(to_write), timeout).try_flatten_stream().boxed(),
+            replies: to.open(ReceiverStream::new(to_write)).try_flatten_stream().boxed(),
             unanswered: VecDeque::new(),
-            timeout,
-            waits_since: Instant::now(),
-            overdue: Box::pin(tokio::time::sleep(timeout)),
+            unanswered_bytes: 0,
         }
     }
 
     /// Returns the next answer; `None` once there are no more requests and all are answered.
     async fn answer(&mut self) -> Option<RpcResult<AppendResult<TypeConfig>>> {
         loop {
-            let sends = self.requests.is_some() && self.unanswered.len() < APPENDS_UNANSWERED_MAX;
+            let has_room =
+                self.unanswered.len() < APPENDS_UNANSWERED_MAX && self.unanswered_bytes < UNANSWERED_BYTES_MAX;
             tokio::select! {
                 biased;
                 reply = self.replies.next(), if self.begun => return self.take(reply),
-                rpc = self.input.next(), if sends => match rpc {
+                rpc = self.input.next(), if has_room && self.requests.is_some() => match rpc {
+                    Some(_) if self.to.network.dialer.links().is_cut_off() => {
+                        return Some(Err(RPCError::Unreachable(Unreachable::from_string("no majority responds"))));
+                    }
                     Some(rpc) => self.send(rpc),
                     None if self.begun => self.requests = None,
                     None => return None,
                 },
-                () = &mut self.overdue => {
-                    let now = Instant::now();
-                    let bytes: usize = self.unanswered.iter().map(|request| request.bytes).sum();
-                    let sending = Duration::from_secs_f64(bytes as f64 / APPEND_BYTES_PER_SECOND_MIN as f64);
-                    let waits_since = if self.unanswered.is_empty() { now } else { self.waits_since };
-                    let due = waits_since + self.timeout + sending;
-                    if due <= now {
-                        return Some(Err(RPCError::Network(NetworkError::from_string("timed out"))));
-                    }
-                    self.overdue.as_mut().reset(due);
-                }
             }
         }
     }
@@ -377,10 +356,8 @@ impl<'a, S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Appends<'a,
             entries: rpc.entries.iter().map(convert::entry).collect(),
             leader_commit: rpc.leader_commit.as_ref().map(convert::log_id),
         };
-        if self.unanswered.is_empty() {
-            self.waits_since = Instant::now();
-        }
         let bytes = request.encoded_len();
+        self.unanswered_bytes += bytes;
         self.unanswered.push_back(Unanswered { bytes, prev: rpc.prev_log_id, leader_commit: rpc.leader_commit });
         self.begun = true;
         if let Some(requests) = &self.requests {
@@ -392,7 +369,8 @@ impl<'a, S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Appends<'a,
 
     fn take(&mut self, reply: Option<RpcResult<wire::AppendReply>>) -> Option<RpcResult<AppendResult<TypeConfig>>> {
         use wire::append_reply::Result as Reply;
-        let reply = match (reply, self.unanswered.pop_front()) {
+        let request = self.unanswered.pop_front().inspect(|request| self.unanswered_bytes -= request.bytes);
+        let reply = match (reply, request) {
             (None, None) => return None,
             (None, Some(_)) => Err(ended()),
             (Some(Err(error)), _) => Err(error),
@@ -400,11 +378,13 @@ impl<'a, S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Appends<'a,
             (Some(Ok(reply)), Some(request)) => match reply.result {
                 Some(Reply::Held(held)) => {
                     let upto = held.upto.as_ref().map(convert::log_id_back);
-                    self.to.acquaintances.holds(self.to.target, upto, request.leader_commit);
+                    self.to.network.acquaintances.holds(self.to.target, upto, request.leader_commit);
                     Ok(Ok(upto))
                 }
                 Some(Reply::Conflict(_)) => match request.prev {
-                    Some(prev) => Ok(Err(AppendError::Conflict { log_id: prev, hint: None })),
+                    Some(prev) => {
+                        Ok(Err(AppendError::Conflict { log_id: prev, hint: reply.hint.as_ref().and_then(hint_back) }))
+                    }
                     None => {
                         Err(malformed(&convert::invalid("a conflict reported for an append without a previous entry")))
                     }
@@ -415,33 +395,19 @@ impl<'a, S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Appends<'a,
                 None => Err(malformed(&convert::invalid("the append reply has no result"))),
             },
         };
-        self.waits_since = Instant::now();
         Some(reply)
     }
 }
 
-fn ended() -> RPCError<TypeConfig> {
-    RPCError::Network(NetworkError::from_string("the other broker ended the stream"))
+/// Raft takes it for granted that a hint is in order; any other is ignored.
+fn hint_back(hint: &wire::ConflictHint) -> Option<ConflictHint<TypeConfig>> {
+    let ids: Vec<LogId> = hint.ids.iter().map(convert::log_id_back).collect();
+    let is_valid = ids.is_sorted_by(|a, b| a < b && a.index < b.index) && ids.iter().all(|id| id.index < u64::MAX);
+    is_valid.then(|| ConflictHint::new(ids))
 }
 
-/// Waits until the other broker has installed a snapshot, as long as the transfer makes progress; `moved` closes once
-/// it is sent completely.
-async fn installed_by<T>(
-    answer: impl Future<Output = Result<Response<T>, Status>>,
-    mut moved: watch::Receiver<()>,
-) -> RpcResult<T> {
-    tokio::pin!(answer);
-    loop {
-        tokio::select! {
-            reply = &mut answer => return reply.map(Response::into_inner).map_err(|status| rpc_error(&status)),
-            moves = tokio::time::timeout(SNAPSHOT_IDLE_TIMEOUT, moved.changed()) => match moves {
-                Ok(Ok(())) => {}
-                Ok(Err(_)) => break,
-                Err(_) => return Err(RPCError::Network(NetworkError::from_string("the snapshot transfer has stalled"))),
-            },
-        }
-    }
-    call(answer, SNAPSHOT_INSTALL_TIMEOUT).await
+fn ended() -> RPCError<TypeConfig> {
+    RPCError::Network(NetworkError::from_string("the other broker ended the stream"))
 }
 
 /// Sends a snapshot's rows in chunks.
@@ -501,34 +467,5 @@ impl Write for ChunkWriter<'_> {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn a_snapshot_that_was_sent_gets_time_to_be_installed_and_a_stalled_transfer_does_not() {
-        let (progress, moved) = watch::channel(());
-        let sent = async {
-            for _ in 0..10 {
-                tokio::time::sleep(SNAPSHOT_IDLE_TIMEOUT / 2).await;
-                progress.send_replace(());
-            }
-            drop(progress);
-            tokio::time::sleep(10 * SNAPSHOT_IDLE_TIMEOUT).await;
-            Ok(Response::new("installed"))
-        };
-        assert_eq!(installed_by(sent, moved).await.unwrap(), "installed");
-
-        let (_progress, moved) = watch::channel(());
-        let begun = tokio::time::Instant::now();
-        let hangs = std::future::pending::<Result<Response<()>, Status>>();
-        assert!(installed_by(hangs, moved).await.is_err());
-        assert!(
-            begun.elapsed() < 2 * SNAPSHOT_IDLE_TIMEOUT,
-            "a stalled transfer does not get the time for an installation"
-        );
     }
 }

@@ -14,12 +14,14 @@ use selvedge_types::Backoff;
 use tokio::time::Instant;
 
 use crate::core::Core;
+use crate::dial::transfer_time;
 use crate::error::ProposeError;
 use crate::leader::{Answer, BUSY_RETRY_AFTER_MS};
 use crate::metrics::{PROPOSAL_SECONDS, PROPOSALS_TOTAL};
+use crate::trial::IfRejected;
 use crate::version;
 
-/// How long a proposal is retried; once committed, this broker gets as long again to apply it.
+/// How long a proposal is retried, besides the time for its bytes; once committed, this broker gets as long again to apply it.
 pub const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Open requests of this broker, counted from the oldest: fewer than the outcomes that the log keeps.
 pub const REQUESTS_OPEN_MAX: u64 = limits::DEDUPE_WINDOW / 2;
@@ -109,8 +111,18 @@ impl Core {
         body: Body,
         idempotency: Option<[u8; 32]>,
     ) -> Result<Done, ProposeError> {
+        self.propose_with(asker, body, idempotency, IfRejected::Propose).await
+    }
+
+    pub(crate) async fn propose_with(
+        self: &Arc<Self>,
+        asker: Asker,
+        body: Body,
+        idempotency: Option<[u8; 32]>,
+        if_rejected: IfRejected,
+    ) -> Result<Done, ProposeError> {
         let begun = Instant::now();
-        let result = self.propose_until(asker, body, idempotency, begun + PROPOSAL_TIMEOUT).await;
+        let result = self.try_and_propose(asker, body, idempotency, if_rejected).await;
         let outcome = match &result {
             Ok(_) => "done",
             Err(ProposeError::Refused(_)) => "refused",
@@ -124,17 +136,19 @@ impl Core {
         result
     }
 
-    async fn propose_until(
+    async fn try_and_propose(
         self: &Arc<Self>,
         asker: Asker,
         body: Body,
         idempotency: Option<[u8; 32]>,
-        deadline: Instant,
+        if_rejected: IfRejected,
     ) -> Result<Done, ProposeError> {
         if let Some(rejected) = version::too_early(&self.published.state(), &body, 1) {
             return Err(ProposeError::Refused(rejected));
         }
-        let mut command = Command::new(asker.actor, self.node, None, body);
+        let command = Command::new(asker.actor, self.node, None, body);
+        let mut command = self.try_out(command, idempotency.as_ref(), if_rejected).await?;
+        let deadline = Instant::now() + PROPOSAL_TIMEOUT;
         let mut again = true;
         let outcome = loop {
             let client = self.client(deadline).await?;
@@ -154,7 +168,7 @@ impl Core {
                 outcome => break outcome,
             }
         };
-        self.settle(outcome).await
+        self.settle(outcome, transfer_time(command.body.encoded_len())).await
     }
 
     /// Proposes the first command of a cluster, before any broker can register.
@@ -162,14 +176,14 @@ impl Core {
         let deadline = Instant::now() + PROPOSAL_TIMEOUT;
         let command = Command::new(Actor::BOOTSTRAP, self.node, None, body);
         let outcome = self.submit(&command, None, deadline).await?;
-        self.settle(outcome).await
+        self.settle(outcome, Duration::ZERO).await
     }
 
     /// Waits until this broker sees its own write. The command is committed, so it is done even if that takes too long.
-    async fn settle(&self, outcome: Outcome) -> Result<Done, ProposeError> {
+    async fn settle(&self, outcome: Outcome, transfer: Duration) -> Result<Done, ProposeError> {
         match outcome {
             Outcome::Done { position, ids, unchanged } => {
-                let applied = tokio::time::timeout(PROPOSAL_TIMEOUT, self.wait_applied(position)).await;
+                let applied = tokio::time::timeout(PROPOSAL_TIMEOUT + transfer, self.wait_applied(position)).await;
                 if !matches!(applied, Ok(Ok(_))) {
                     tracing::warn!(%position, "a proposal is committed but not applied here yet");
                 }
@@ -219,6 +233,9 @@ impl Core {
             let message = format!("the change is too large: the limit is {COMMAND_BYTES_MAX} bytes");
             return Err(ProposeError::Refused(Rejected::new(RejectedCode::Limit, message)));
         }
+        // Each retry would send the bytes again, and add them to the log again.
+        let transfer = transfer_time(bytes.len());
+        deadline += transfer;
         let begun = Instant::now();
         let mut maybe_applied = false;
         let (mut busy, mut no_room) = (false, false);
@@ -238,12 +255,12 @@ impl Core {
                 None => Answer::NotLeader(None),
                 Some(leader) if leader == self.node => {
                     let answer = self.enqueue(command, credential, bytes.clone());
-                    tokio::time::timeout(left.min(ENQUEUED_TIMEOUT), answer).await.unwrap_or(Answer::Unknown)
+                    tokio::time::timeout(left.min(ENQUEUED_TIMEOUT + transfer), answer).await.unwrap_or(Answer::Unknown)
                 }
                 Some(leader) => {
                     let credential = credential.map(|credential| credential.reveal().to_owned()).unwrap_or_default();
                     let request = wire::ProposeRequest { command: bytes.clone(), credential };
-                    self.forward(leader, known, request, left.min(ATTEMPT_TIMEOUT)).await
+                    self.forward(leader, known, request, left.min(ATTEMPT_TIMEOUT + transfer)).await
                 }
             };
             match answer {

@@ -12,6 +12,7 @@ use tokio::sync::{mpsc, watch};
 use crate::clock::{Clock, ClusterTime};
 use crate::lease::LongestLease;
 use crate::members::Members;
+use crate::trouble::Noticed;
 
 /// Recent entries whose hashes are kept, for comparison with other brokers' reports.
 const HASHES_MAX: usize = 4_096;
@@ -39,6 +40,7 @@ pub(crate) struct ToEnforce {
 }
 
 pub(crate) struct Published {
+    pub(crate) noticed: Noticed,
     clock: Arc<dyn Clock>,
     /// Last index committed before this process first asked; `u64::MAX` until known. Entries up to here say nothing
     /// about the current time, including those that this broker missed while it was away.
@@ -63,6 +65,7 @@ impl Published {
         let state = Arc::new(State::default());
         let (to_enforce, queue) = mpsc::channel(ENFORCE_QUEUE_MAX);
         let published = Self {
+            noticed: Noticed::default(),
             clock,
             old_index: AtomicU64::new(u64::MAX),
             state: ArcSwap::new(state.clone()),

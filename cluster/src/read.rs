@@ -18,8 +18,9 @@ use crate::error::Error;
 use crate::metrics::LEASE_RENEWALS_TOTAL;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(30);
-/// Timeout of one attempt at a leader that does not answer.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout of one attempt at a leader that does not answer. An attempt takes up to three round trips: to the leader, for
+/// the heartbeat in flight, and for the next one.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of one round of requesting a read index.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(5);
 /// Shortest interval between renewals of the freshness lease.
@@ -93,7 +94,7 @@ impl Rounds {
 impl Core {
     /// Returns the index that a read must wait for. This broker must be the leader.
     pub(crate) async fn read_index_here(&self) -> Result<u64, NoReadIndex> {
-        let option = LinearizerOption::from(ReadPolicy::ReadIndex);
+        let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(ATTEMPT_TIMEOUT);
         match self.raft.get_read_log_id(option).await {
             Ok((read, _)) => Ok(read.index()),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to))) => {

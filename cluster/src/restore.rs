@@ -2,10 +2,12 @@
 //!
 //! **Invariant:** sources are only read. The new data directory cannot be opened before it is complete.
 //! **Invariant:** a survivor's whole log is applied, committed or not, because it contains what was acknowledged.
+//! Only commands that panic are left out, and reported.
 //!
 //! This module does not know who signs the new broker's certificate; the caller adds that.
 
 mod beyond;
+mod left_out;
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -26,10 +28,11 @@ use selvedge_storage::{DataDir, inspect};
 use serde::Serialize;
 
 pub use beyond::in_directory;
+pub use left_out::LeftOut;
 
 use crate::convert;
 use crate::raft_types::{LeaderId, LogId, Membership, StoredMembership};
-use crate::{machine, snapshot, version};
+use crate::{at_rest, machine, snapshot, version};
 
 /// Marks a data directory that has begun an epoch but has not served yet.
 const WAITS_FILE: &str = "waits";
@@ -97,6 +100,7 @@ pub struct Source {
     state: State,
     last: LogId,
     whole: bool,
+    left_out: Vec<LeftOut>,
 }
 
 /// A data directory that was examined.
@@ -133,7 +137,7 @@ impl Source {
         .map_err(failed)?;
         let (state, _) = load(&meta, rows).map_err(failed)?;
         let last = meta.last_applied.as_ref().map(convert::log_id_back).ok_or(Error::NoCluster)?;
-        Self { state, last, whole: false }.of_a_cluster()
+        Self { state, last, whole: false, left_out: Vec::new() }.of_a_cluster()
     }
 
     /// Picks the directory with the highest last entry from those left of a cluster, and applies its whole log. Blocks.
@@ -162,7 +166,7 @@ impl Source {
         };
         best.chosen = true;
         let path = best.path.clone();
-        let (state, last, membership) = replayed(&path)?;
+        let (state, last, membership, left_out) = replayed(&path)?;
         // The best log of any majority contains everything that a majority acknowledged.
         let voters: BTreeSet<u64> = survivors
             .iter()
@@ -171,8 +175,17 @@ impl Source {
             .collect();
         let majority = |config: &BTreeSet<u64>| config.intersection(&voters).count() > config.len() / 2;
         let configs = membership.get_joint_config();
-        let whole = !configs.is_empty() && configs.iter().all(majority) && state.rolled_back_ms().is_none();
-        Ok((Self { state, last, whole }.of_a_cluster()?, survivors))
+        // A broker with another build may have applied and acknowledged what is left out here.
+        let has_applied = |survivor: &Survivor| {
+            left_out.first().is_some_and(|first| {
+                survivor.unusable.is_none() && at_rest::written(&survivor.path) >= Some(first.index)
+            })
+        };
+        let whole = !configs.is_empty()
+            && configs.iter().all(majority)
+            && state.rolled_back_ms().is_none()
+            && !survivors.iter().any(has_applied);
+        Ok((Self { state, last, whole, left_out }.of_a_cluster()?, survivors))
     }
 
     fn of_a_cluster(self) -> Result<Self, Error> {
@@ -182,6 +195,11 @@ impl Source {
     /// The state.
     pub fn state(&self) -> &State {
         &self.state
+    }
+
+    /// The commands in the log that the state lacks, because applying them panics.
+    pub fn left_out(&self) -> &[LeftOut] {
+        &self.left_out
     }
 
     /// The cluster's ID.
@@ -258,8 +276,9 @@ fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
-/// Returns the state of a directory with its whole log applied, the last entry, and the membership at that point.
-fn replayed(path: &Path) -> Result<(State, LogId, Membership), Error> {
+/// Returns the state of a directory with its whole log applied, the last entry, the membership at that point, and
+/// what was left out.
+fn replayed(path: &Path) -> Result<(State, LogId, Membership, Vec<LeftOut>), Error> {
     let failed = |source| Error::Directory { path: path.to_owned(), source };
     let stored = |error: selvedge_storage::Error| failed(io::Error::other(error));
     let tables = Table::ALL.map(|table| table as u8);
@@ -272,16 +291,20 @@ fn replayed(path: &Path) -> Result<(State, LogId, Membership), Error> {
         return Err(failed(convert::invalid("its log begins after the end of its state")));
     }
     let mut result = Ok(());
+    let mut left_out = Vec::new();
     let mut apply = |record: Record| -> io::Result<()> {
         let entry = convert::record_back(record)?;
         let id = entry.log_id;
         if last.as_ref().is_some_and(|last| last.index + 1 != id.index) {
             return Err(convert::invalid("a record is missing from its log"));
         }
-        machine::decide(&mut state, &mut membership, entry, &mut Changes::default()).map_err(|error| match error {
-            machine::Undecided::Newer(newer) => io::Error::other(newer),
-            machine::Undecided::Damaged(error) => error,
+        let batch = machine::read_entry(&mut membership, entry).map_err(|error| match error {
+            machine::Unreadable::Newer(newer) => io::Error::other(newer),
+            machine::Unreadable::Damaged(error) => error,
         })?;
+        if let Some((time_ms, commands)) = batch {
+            left_out.extend(left_out::apply(&mut state, id.index, time_ms, &commands));
+        }
         last = Some(id);
         Ok(())
     };
@@ -297,7 +320,7 @@ fn replayed(path: &Path) -> Result<(State, LogId, Membership), Error> {
     result.map_err(failed)?;
     let last = last.filter(|last| bounds.last.is_none_or(|end| end.index <= last.index));
     let last = last.ok_or_else(|| failed(convert::invalid("its log cannot be read to the end")))?;
-    Ok((state, last, membership.membership().clone()))
+    Ok((state, last, membership.membership().clone(), left_out))
 }
 
 /// Loads a state, verifies its rows, and returns it with the membership stored with it.

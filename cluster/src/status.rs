@@ -64,8 +64,10 @@ pub struct Member {
     pub matched: Option<u64>,
     /// Entries by which it lags; on the leader only.
     pub lag_entries: Option<u64>,
-    /// Time since it last answered, milliseconds; on the leader only.
+    /// Time since it last answered, milliseconds: the leader's heartbeats, or on other brokers any call.
     pub last_contact_ms: Option<u64>,
+    /// Whether it holds a freshness lease; `None` if it has not reported recently.
+    pub has_lease: Option<bool>,
     /// The newest version of the rules that its build supports; `None` if it has not reported recently.
     pub version: Option<u32>,
     /// Its build.
@@ -92,14 +94,16 @@ pub(crate) fn status(core: &Core) -> Status {
         };
         let heard = metrics.heartbeat.as_ref().and_then(|nodes| nodes.get(&node).copied().flatten());
         let build = core.build_of(node);
-        let last_contact_ms = heard.map(|at| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX));
+        let silence = heard.map_or_else(|| core.dialer.links().to(node).silence(), |at| at.elapsed());
+        let is_this = node == core.node;
         Member {
             node,
             voter: voters.contains(&node),
             promoting: voters.contains(&node) && settled.is_some_and(|settled| !settled.contains(&node)),
             matched,
             lag_entries: matched.filter(|_| leads).map(|at| metrics.last_log_index.unwrap_or(0).saturating_sub(at)),
-            last_contact_ms: if own { Some(0) } else { last_contact_ms },
+            last_contact_ms: Some(if is_this { 0 } else { silence.as_millis() as u64 }),
+            has_lease: if is_this { Some(core.lease.open()) } else { core.reported_by(node, |it| !it.no_lease) },
             version: build.as_ref().map(|build| build.version),
             build: build.map(|build| build.name),
             via: core.dialer.detours().to(node).map(|detour| detour.via),
@@ -170,7 +174,7 @@ impl Gauges {
         for other in others {
             // A member that has never answered lacks the whole log.
             let lag = if leader == Some(node) { other.lag_entries.or(last_log).unwrap_or(0) } else { 0 };
-            let silent_ms = other.last_contact_ms.unwrap_or(0);
+            let silent_ms = if leader == Some(node) { other.last_contact_ms.unwrap_or(0) } else { 0 };
             peer(other.node, lag as f64, seconds(silent_ms));
         }
     }

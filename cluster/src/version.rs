@@ -57,7 +57,7 @@ impl Core {
         if node == self.node {
             return Some(Build::own());
         }
-        self.reports.lock().build(node, self.clock.boottime_ms())
+        self.reported_by(node, |reported| reported.build.clone())
     }
 
     /// Returns why a command may not enter the log, as the leader sees it. `layout`: version of the rules needed to

@@ -1,7 +1,7 @@
-//! The watchdog: reacts to a disk that does not respond or is nearly full, and to enforcement that hangs.
+//! The watchdog: reacts to a disk that is slow, stalled or nearly full, and to enforcement that hangs.
 //!
-//! A leader whose disk hangs still sends heartbeats, so no other broker would be elected. The watchdog refuses its
-//! writes, transfers leadership, stops the heartbeats, and finally stops the broker.
+//! A leader in that condition still sends heartbeats, so no other broker would be elected. The watchdog hands
+//! leadership to a broker that can write better, and stops the broker only if a stall lasts.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::core::Core;
+use crate::disks::{self, STALL_MS};
 use crate::error::Fatal;
 use crate::membership;
 use crate::metrics::{DISK_USED_PERCENT, DISK_WAITING_SECONDS};
@@ -18,15 +19,10 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// If two checks are further apart than this, the process was paused: by a signal, or with its machine.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval between a leader's attempts to transfer leadership while it has no disk space.
-const HAND_OVER_INTERVAL: Duration = Duration::from_secs(5);
-/// Once a write to the log or the state has been pending for this long, new ones are refused, and a leader transfers
-/// leadership.
-pub const DISK_STALL_TRANSFER_MS: u64 = 2_000;
-/// Slightly later a leader stops its heartbeats, so that another broker is elected.
-pub const DISK_STALL_SILENT_MS: u64 = 2_500;
-/// Finally, any broker stops.
-pub const DISK_STALL_FATAL_MS: u64 = 5_000;
+/// Interval between a leader's attempts to transfer leadership.
+const HAND_OVER_INTERVAL: Duration = Duration::from_secs(3);
+/// A broker stops once applying has waited for enforcement for this long.
+const ENFORCEMENT_FATAL_MS: u64 = 5_000;
 
 /// Since when this process has run without a pause: a disk is not to blame for time in which nothing was checked.
 struct Awake {
@@ -51,8 +47,7 @@ impl Awake {
 
 /// Watches for writes that do not complete.
 pub(crate) async fn watch_writes(core: Arc<Core>) {
-    let mut silent = false;
-    let mut stalled = false;
+    let mut handed_over = None::<Instant>;
     let mut awake = Awake::at(Instant::now());
     while core.pause(INTERVAL).await.is_ok() {
         let awake_ms = awake.look(Instant::now());
@@ -63,33 +58,24 @@ pub(crate) async fn watch_writes(core: Arc<Core>) {
         ::metrics::gauge!(DISK_WAITING_SECONDS).set(waiting_ms as f64 / 1_000.0);
         // Hung enforcement blocks applying as a hung disk does, and then writes are not answered.
         let judging_ms = core.published.waits_to_enforce_ms().min(awake_ms);
-        if waiting_ms.max(judging_ms) >= DISK_STALL_FATAL_MS {
-            let index = *core.published.applied().borrow();
-            core.fail(match waiting_ms >= judging_ms {
-                true => Fatal::DiskStalled { what, waiting_ms },
-                false => Fatal::Enforcing { index },
-            });
-            return;
+        if judging_ms >= ENFORCEMENT_FATAL_MS && judging_ms > waiting_ms {
+            return core.fail(Fatal::Enforcing { index: *core.published.applied().borrow() });
         }
-        let waiting_ms = waiting_ms.max(judging_ms);
-        let was_silent = silent;
-        silent = is_silent(silent, waiting_ms);
-        if silent != was_silent {
-            core.raft.runtime_config().heartbeat(!silent);
+        if waiting_ms >= core.disks.stall_limit_ms.load(Ordering::Relaxed) {
+            return core.fail(Fatal::DiskStalled { what, waiting_ms });
         }
-        if waiting_ms < DISK_STALL_TRANSFER_MS {
-            if std::mem::take(&mut stalled) {
-                core.stalled.store(false, Ordering::Relaxed);
-            }
-        } else if !stalled {
-            stalled = true;
-            match judging_ms == waiting_ms {
-                true => tracing::warn!(code = "SE0103", waiting_ms, "re-evaluating sessions is slow"),
-                false => tracing::warn!(code = "SE0112", what, waiting_ms, "a disk is slow"),
-            }
-            core.stalled.store(true, Ordering::Relaxed);
-            // Raft itself may be waiting for the disk.
-            match tokio::time::timeout(INTERVAL, membership::transfer(&core, None)).await {
+        let is_stalled = waiting_ms.max(judging_ms) >= STALL_MS;
+        if !core.stalled.swap(is_stalled, Ordering::Relaxed) && is_stalled && judging_ms > waiting_ms {
+            tracing::warn!(code = "SE0103", waiting_ms = judging_ms, "re-evaluating sessions is slow");
+        }
+        disks::check(&core, waiting_ms, awake_ms);
+        if core.leads()
+            && handed_over.is_none_or(|at| at.elapsed() >= HAND_OVER_INTERVAL)
+            && let Some(to) = core.better_leader()
+        {
+            handed_over = Some(Instant::now());
+            // Raft itself may be waiting for the disk; it then sends no heartbeats either.
+            match tokio::time::timeout(INTERVAL, membership::transfer(&core, Some(to))).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => tracing::warn!(%error, "cannot transfer leadership"),
                 Err(_) => tracing::warn!("cannot transfer leadership: Raft does not respond"),
@@ -98,16 +84,9 @@ pub(crate) async fn watch_writes(core: Arc<Core>) {
     }
 }
 
-/// Returns true if a broker sends no heartbeats while its oldest write is this old. A busy broker always has a pending
-/// write.
-fn is_silent(was_silent: bool, waiting_ms: u64) -> bool {
-    waiting_ms >= if was_silent { DISK_STALL_TRANSFER_MS } else { DISK_STALL_SILENT_MS }
-}
-
 /// Watches how full the disks are.
 pub(crate) async fn watch_room(core: Arc<Core>) {
     let Some(room) = core.room.clone() else { return };
-    let mut handed_over = None::<tokio::time::Instant>;
     let mut full = false;
     loop {
         let measured = room.clone();
@@ -124,15 +103,6 @@ pub(crate) async fn watch_room(core: Arc<Core>) {
                 core.no_room.store(full, Ordering::Relaxed);
             }
             Err(error) => tracing::warn!(%error, "cannot measure disk usage"),
-        }
-        if full && core.leads() && handed_over.is_none_or(|at| at.elapsed() >= HAND_OVER_INTERVAL) {
-            handed_over = Some(tokio::time::Instant::now());
-            let roomy = core.reports.lock().roomy(&core.voters(), core.clock.boottime_ms());
-            if let Some(to) = roomy
-                && let Err(error) = membership::transfer(&core, Some(to)).await
-            {
-                tracing::warn!(%error, "cannot transfer leadership");
-            }
         }
         if core.pause(MEASURE_INTERVAL).await.is_err() {
             return;
@@ -162,15 +132,5 @@ mod tests {
         let looks =
             [250, 500, 1_400, 60_000, 60_250, 60_500].map(|at_ms| awake.look(begun + Duration::from_millis(at_ms)));
         assert_eq!(looks, [250, 500, 1_400, 0, 250, 500]);
-    }
-
-    #[test]
-    fn heartbeats_resume_as_soon_as_the_disk_answers_however_busy_the_broker_is() {
-        let mut silent = false;
-        let after = [3, 2_400, 2_600, 2_100, 40, 2_100, 3].map(|waiting_ms| {
-            silent = is_silent(silent, waiting_ms);
-            silent
-        });
-        assert_eq!(after, [false, false, true, true, false, false, false]);
     }
 }

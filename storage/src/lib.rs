@@ -18,6 +18,7 @@ pub mod metrics;
 mod removal;
 pub mod room;
 pub mod state;
+pub mod sync_times;
 
 pub use dir::DataDir;
 pub use error::Error;

@@ -95,6 +95,8 @@ impl Row {
         let is_silent = broker.sessions.is_none();
         let (state, is_down) = if is_silent {
             ("Unreachable".to_owned(), true)
+        } else if broker.has_lease == Some(false) {
+            ("No lease".to_owned(), true)
         } else if broker.draining {
             ("Draining".to_owned(), false)
         } else if lag > LAG_MAX {

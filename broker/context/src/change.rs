@@ -12,7 +12,7 @@ use axum::response::{IntoResponse, Response};
 use selvedge_api::change::{ChangedInfo, EnforcedInfo, OpenInfo, ReceiptInfo};
 use selvedge_broker_audit::{AdminChange, Change, EnforceReceipt, Record, clipped};
 use selvedge_cluster::{Done, Enforced, How, ProposeError};
-use selvedge_domain::{Asker, Body, Command, Id, Rejected, State};
+use selvedge_domain::{Asker, Body, Id, State};
 use serde::Serialize;
 
 use super::agent_receipts;
@@ -28,7 +28,7 @@ pub(crate) const IDEMPOTENCY_KEY_CHARS_MAX: usize = 255;
 pub(crate) const ENFORCED_WAIT_DEFAULT: Duration = Duration::from_secs(30);
 /// Longest time that `Prefer: enforced` waits.
 pub(crate) const ENFORCED_WAIT_MAX: Duration = Duration::from_secs(120);
-/// Time limit for confirming with the leader that this broker's state is right to reject a change.
+/// Time limit for getting the newest state.
 const CONFIRM_WAIT: Duration = Duration::from_secs(5);
 
 /// Request headers that affect how a change is made.
@@ -258,25 +258,7 @@ impl BrokerContext {
         body: Body,
         idempotency: Option<[u8; 32]>,
     ) -> Result<Done, ProposeError> {
-        // With a key, an earlier attempt may have succeeded, and its own result would make this check fail.
-        if idempotency.is_none() {
-            let command = Arc::new(Command::new(asker.actor.clone(), self.cluster.node(), None, body));
-            if self.checked(self.cluster.state(), &command).await.is_err() {
-                let state = self.cluster.linearizable(CONFIRM_WAIT).await.map_err(|_| ProposeError::Unavailable)?;
-                self.checked(state, &command).await?;
-            }
-            let command = Arc::unwrap_or_clone(command);
-            return self.cluster.propose(asker, command.body, None).await;
-        }
-        self.cluster.propose(asker, body, idempotency).await
-    }
-
-    /// Checks whether a state would reject a command. Slow for a large group, so it runs on a blocking thread.
-    async fn checked(&self, state: Arc<State>, command: &Arc<Command>) -> Result<(), Rejected> {
-        let (command, now_ms) = (command.clone(), self.cluster.now_ms());
-        let checked = tokio::task::spawn_blocking(move || state.check(now_ms, &command)).await;
-        // If the check itself failed, the log decides.
-        checked.unwrap_or(Ok(()))
+        self.cluster.propose_checked(asker, body, idempotency).await
     }
 
     /// Writes the audit record of a change or an attempt. The change stands even if the record has to be written later.

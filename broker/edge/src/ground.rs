@@ -70,6 +70,11 @@ pub trait Ground: Send + Sync + 'static {
     /// If this broker leads, hands leadership to a member that is not draining. After a failure, call it again.
     async fn hand_over(&self);
 
+    /// Returns true if this broker's disk is slow, and that of `node` is known to be faster.
+    fn has_faster_disk(&self, _node: u64) -> bool {
+        false
+    }
+
     /// The relay service of another broker; `None` if there is no way to reach it.
     fn relay(&self, node: u64) -> Option<RelayClient<PeerChannel>>;
 }
@@ -150,6 +155,10 @@ impl Ground for Cluster {
         {
             tracing::debug!(%error, "cannot hand over leadership");
         }
+    }
+
+    fn has_faster_disk(&self, node: u64) -> bool {
+        Cluster::has_faster_disk(self, node)
     }
 
     fn relay(&self, node: u64) -> Option<RelayClient<PeerChannel>> {

@@ -80,6 +80,8 @@ pub struct Config {
     pub drain_on_stop_s: u32,
     /// Seconds of silence after which a broker counts as lost, and the holder of its copy delivers its audit records.
     pub lost_after_s: u32,
+    /// Seconds that a write to the log or the state may be pending before the broker exits.
+    pub disk_stall_limit_s: u32,
     /// Database of the countries of addresses, in the MaxMind DB format.
     pub country_db: Option<PathBuf>,
     /// The socket of the portal that shares `listen`.
@@ -298,6 +300,8 @@ impl Config {
         let audit = audit::read(from);
         let drain_on_stop_s = from.or("drain_on_stop_s", DRAIN_ON_STOP_S_DEFAULT);
         let lost_after_s = from.or("lost_after_s", LOST_AFTER.as_secs() as u32);
+        let disk_stall_limit_s =
+            from.or("disk_stall_limit_s", selvedge_cluster::DISK_STALL_LIMIT_DEFAULT.as_secs() as u32);
         let country_db = from.optional("country_db");
         let portal_socket = from.or("portal_socket", PathBuf::from(selvedge_proto::os::portal_socket::PATH));
         let backup = backup::read(from);
@@ -337,6 +341,7 @@ impl Config {
             audit,
             drain_on_stop_s,
             lost_after_s,
+            disk_stall_limit_s,
             country_db,
             portal_socket,
             backup,
@@ -367,6 +372,9 @@ impl Config {
         }
         if let Err(why) = selvedge_domain::log_filter::check(&self.log) {
             refuse("log", why);
+        }
+        if self.disk_stall_limit_s < 5 {
+            refuse("disk_stall_limit_s", "must be at least 5, so that a leader can hand over first".to_owned());
         }
         if let Err(error) = Countries::open(self.country_db.as_deref()) {
             refuse("country_db", error.to_string());

@@ -265,6 +265,7 @@ fn every_field_is_shown_once_with_its_default() {
             "audit.when_full \"delete_unless_waiting\"",
             "drain_on_stop_s 20",
             "lost_after_s 600",
+            "disk_stall_limit_s 60",
             "country_db -",
             "portal_socket \"/run/selvedge-portal/broker.sock\"",
             "backup.enabled true",

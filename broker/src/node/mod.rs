@@ -286,6 +286,8 @@ impl Broker {
         })
         .await?;
         let _ = time.cluster.set(cluster.clone());
+        cluster.set_disk_stall_limit(Duration::from_secs(config.disk_stall_limit_s.into()));
+        cluster.watch_disk(log.journal().sync_times(), log.journal().root().to_owned());
         let runner = cluster.jobs().group(&stop, &TaskTracker::new());
         if let Some(port) = listeners.shared {
             runner.start(Job::vital("shared-listener", port.serve()));

@@ -9,7 +9,7 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
-use selvedge_cluster::restore::{Begun, Source, Survivor, begin};
+use selvedge_cluster::restore::{Begun, LeftOut, Source, Survivor, begin};
 use selvedge_domain::State;
 use selvedge_domain::command::PutBroker;
 use selvedge_domain::decide::{BeginEpoch, Beyond};
@@ -68,6 +68,8 @@ pub struct Restored {
     pub survivors: Vec<Survivor>,
     /// The revocations found beyond the state.
     pub beyond: Beyond,
+    /// Commands in the survivors' log that were not applied, because they panic.
+    pub left_out: Vec<LeftOut>,
 }
 
 /// Creates the data directory of the next epoch, with this machine's broker as its only voter.
@@ -111,6 +113,7 @@ pub fn restore(config: &Valid, options: &Options) -> Result<Restored, Error> {
         beyond: beyond.clone(),
         sealing_key: sealing_key.as_ref().map_or_else(Vec::new, |own| own.public().to_vec()),
     };
+    let left_out = source.left_out().to_vec();
     let begun = begin(&dir, source, &command, now_ms)?;
     let key = random_bytes();
     let issuer = Issuer::from_sealed(&issuer.seal_for(&key)?, &key, &config.issuer_dir(), &config.issuer_seal())?;
@@ -134,7 +137,7 @@ pub fn restore(config: &Valid, options: &Options) -> Result<Restored, Error> {
     if let Some(key) = recovery_key(options, &survivors) {
         key.store(&config.node_dir()).map_err(|source| Error::file(&config.node_dir(), source))?;
     }
-    record(&dir, options, &begun, now_ms)?;
+    record(&dir, options, &begun, &left_out, now_ms)?;
     Home::of_the_only_broker(anchors.clone()).store(config)?;
     dir.finish()?;
     Ok(Restored {
@@ -145,6 +148,7 @@ pub fn restore(config: &Valid, options: &Options) -> Result<Restored, Error> {
         holds,
         survivors,
         beyond,
+        left_out,
     })
 }
 
@@ -186,8 +190,8 @@ fn recovery_key(options: &Options, survivors: &[Survivor]) -> Option<PublicKey> 
     dirs.find_map(|dir| state_file::or_report(PublicKey::load(&dir.join("node"))))
 }
 
-/// Writes the first record of the epoch's first broker.
-fn record(dir: &DataDir, options: &Options, begun: &Begun, now_ms: u64) -> Result<(), Error> {
+/// Writes the first records of the epoch's first broker.
+fn record(dir: &DataDir, options: &Options, begun: &Begun, left_out: &[LeftOut], now_ms: u64) -> Result<(), Error> {
     let (action, from) = match &options.from {
         From::Backup(backup) => ("cluster.restore", backup.file.display().to_string()),
         From::Snapshot(path) => ("cluster.restore", path.display().to_string()),
@@ -197,7 +201,7 @@ fn record(dir: &DataDir, options: &Options, begun: &Begun, now_ms: u64) -> Resul
             ("cluster.recover", paths.join(" "))
         }
     };
-    let record = Record::AdminChange(AdminChange {
+    let first = AdminChange {
         actor: "bootstrap".to_owned(),
         actor_name: String::new(),
         action: action.to_owned(),
@@ -206,11 +210,22 @@ fn record(dir: &DataDir, options: &Options, begun: &Begun, now_ms: u64) -> Resul
         position: Some(begun.position),
         source: clipped(&from),
         ..AdminChange::default()
-    });
+    };
+    let leaves_out = |it: &LeftOut| AdminChange {
+        action: "cluster.leave-out".to_owned(),
+        target: format!("entry/{}/{} by {}", it.index, it.command, it.actor),
+        position: None,
+        ..first.clone()
+    };
     let path = dir.audit_path();
-    let body = record.to_json().map_err(|error| Error::Damaged(path.clone(), error.to_string()))?;
     let stream = StreamId { broker: dir.node_id(), boot: dir.boot() };
-    Ok(Journal::open(&path, stream, audit::Options::default())?.append(now_ms, &body)?.wait()?)
+    let journal = Journal::open(&path, stream, audit::Options::default())?;
+    for change in std::iter::once(first.clone()).chain(left_out.iter().map(leaves_out)) {
+        let body =
+            Record::AdminChange(change).to_json().map_err(|error| Error::Damaged(path.clone(), error.to_string()))?;
+        journal.append(now_ms, &body)?.wait()?;
+    }
+    Ok(())
 }
 
 /// Opens the sealed issuer of the earlier epoch.

@@ -54,7 +54,7 @@ const IMPATIENT_INTERVAL: Duration = Duration::from_millis(100);
 /// Greeting interval once it may.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of one greeting.
-pub(crate) const GREET_TIMEOUT: Duration = Duration::from_secs(1);
+const GREET_TIMEOUT: Duration = Duration::from_secs(1);
 /// A broker counts as present for this long after it was last met.
 const PRESENT_MS: u64 = 3_000;
 /// With two voters, the other one meets this broker within this time if it still needs its vote.

@@ -106,8 +106,9 @@ impl peer_server::Peer for PeerService {
         if !matches!(report.journal_hash.len(), 0 | 32) || report.build.len() > BUILD_NAME_BYTES_MAX {
             return Err(Status::invalid_argument("the report is malformed"));
         }
-        crate::enforce::take_report(&self.0, caller.node, report);
-        Ok(Response::new(wire::ReportReply {}))
+        crate::reports::take_report(&self.0, caller.node, report);
+        let received_bytes = Some(self.0.dialer.links().to(caller.node).received_bytes());
+        Ok(Response::new(wire::ReportReply { received_bytes }))
     }
 
     async fn holders(&self, _request: Request<wire::HoldersRequest>) -> Result<Response<wire::HoldersReply>, Status> {

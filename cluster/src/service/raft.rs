@@ -22,14 +22,19 @@ use crate::core::Core;
 use crate::dial::Purpose;
 use crate::leader::BATCH_BYTES_MAX;
 use crate::listen::Caller;
-use crate::log_store::APPEND_BYTES_MAX;
 use crate::metrics::PEER_REFUSED_TOTAL;
-use crate::network::{APPENDS_UNANSWERED_MAX, SNAPSHOT_IDLE_TIMEOUT};
+use crate::network::SNAPSHOT_IDLE_TIMEOUT;
 use crate::raft_types::{Snapshot, SnapshotMeta, TypeConfig, Vote};
 use crate::snapshot::{SnapshotData, SnapshotFile, Snapshots};
 
 /// Timeout for asking other voters whether a broker may lead.
 const VOUCH_TIMEOUT: Duration = Duration::from_secs(1);
+/// Appends of one stream that may wait for the disk.
+const APPENDS_AT_ONCE: usize = 16;
+/// Bytes of several entries in one append: what older builds send.
+const APPEND_BYTES_MAX: usize = 2 << 20;
+/// The leader counts as present for this long after part of a long message has arrived from it.
+const SLOW_MESSAGE_COUNTS: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
 pub(crate) struct RaftService {
@@ -116,12 +121,17 @@ impl RaftService {
             leader_commit: request.leader_commit.as_ref().map(convert::log_id_back),
         };
         use wire::append_reply::Result as Reply;
+        let mut conflict_hint = None;
         let result = match self.core.raft.append_entries(rpc).await.map_err(stopped)? {
             Ok(upto) => Reply::Held(wire::Held { upto: upto.as_ref().map(convert::log_id) }),
-            Err(AppendError::Conflict { .. }) => Reply::Conflict(wire::Empty {}),
+            Err(AppendError::Conflict { hint, .. }) => {
+                conflict_hint =
+                    hint.map(|hint| wire::ConflictHint { ids: hint.log_ids.iter().map(convert::log_id).collect() });
+                Reply::Conflict(wire::Empty {})
+            }
             Err(AppendError::HigherVote(vote)) => Reply::HigherVote(convert::vote(&vote)),
         };
-        Ok(wire::AppendReply { result: Some(result) })
+        Ok(wire::AppendReply { result: Some(result), hint: conflict_hint })
     }
 
     async fn vote_request(&self, request: Request<wire::VoteRequest>) -> Result<VoteRequest<TypeConfig>, Status> {
@@ -218,7 +228,7 @@ impl raft_server::Raft for RaftService {
             let (service, caller) = (service.clone(), caller.clone());
             async move { service.append_one(&caller, request?).await }
         });
-        Ok(Response::new(replies.buffered(APPENDS_UNANSWERED_MAX).boxed()))
+        Ok(Response::new(replies.buffered(APPENDS_AT_ONCE).boxed()))
     }
 
     async fn vote(&self, request: Request<wire::VoteRequest>) -> Result<Response<wire::VoteReply>, Status> {
@@ -229,6 +239,11 @@ impl raft_server::Raft for RaftService {
     async fn pre_vote(&self, request: Request<wire::VoteRequest>) -> Result<Response<wire::VoteReply>, Status> {
         // A pre-vote asks for the term after the caller's, but the vote is still the caller's own.
         let rpc = self.vote_request(request).await?;
+        // On a thin link, heartbeats can wait in the same router's queue as the leader's entries.
+        let leader = self.core.leader().filter(|leader| *leader != rpc.vote.leader_id.node_id);
+        if leader.is_some_and(|leader| self.core.dialer.links().to(leader).had_slow_message(SLOW_MESSAGE_COUNTS)) {
+            return Err(Status::unavailable("this broker is still receiving from the leader"));
+        }
         Ok(vote_reply(&self.core.raft.pre_vote(rpc).await.map_err(stopped)?))
     }
 

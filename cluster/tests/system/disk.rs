@@ -25,6 +25,8 @@ use crate::crash::{self, Host};
 use crate::links::Links;
 use crate::snapshot::{push_users, unite};
 
+const STALL_LIMIT: Duration = Duration::from_secs(5);
+
 async fn fatal(cluster: &Cluster) -> Fatal {
     tokio::time::timeout(PATIENCE, cluster.fatal()).await.expect("it must stop")
 }
@@ -165,6 +167,7 @@ async fn start_all(down: Vec<Down>, setup: &Setup) -> Vec<Broker> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broker_whose_state_can_no_longer_be_written_stops() {
     let (_setup, host) = crash::alone().await;
+    host.broker.cluster.set_disk_stall_limit(STALL_LIMIT);
     let (let_write, held) = std::sync::mpsc::sync_channel::<()>(0);
     // Returns when the other side is dropped.
     host.state.set_trap(Moment::Before, &host.log, move |_| tokio::task::block_in_place(|| held.recv().is_ok()));
@@ -364,6 +367,7 @@ async fn a_leader_whose_disk_stalls_transfers_leadership_and_stops_while_the_oth
     let mut hosts = crash::three(&setup, &links).await;
     let leader = crash::leader_of(&hosts).await;
     let victim = hosts.remove(leader);
+    victim.broker.cluster.set_disk_stall_limit(STALL_LIMIT);
     let stall = victim.log.stall();
     // Something has to wait for the disk: a write that the others acknowledge.
     let (cluster, owner) = (hosts[0].broker.cluster.clone(), hosts[0].broker.owner());
@@ -389,6 +393,7 @@ async fn a_hung_disk_stops_a_broker_even_if_it_blocks_rafts_only_thread() {
     let cluster = Cluster::start_on(options, engines.0, engines.1).await.unwrap();
     cluster.initialize(crate::brokers::init(setup.cluster_id)).await.unwrap();
 
+    cluster.set_disk_stall_limit(STALL_LIMIT);
     let stall = log.stall();
     let (before, writer) = (cluster.status().last_log, cluster.clone());
     let write = tokio::spawn(async move { writer.propose(Asker::BROKER, Body::Tick(()), None).await });

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use selvedge_cluster::{Blocking, Clock, Cluster, Enforcer, LogLimits, NothingToEnforce, Options, Preset};
 use selvedge_storage::DataDir;
 use selvedge_storage::engine::mem::Disk;
@@ -53,6 +54,7 @@ pub struct Setup {
 pub struct Disks {
     pub log: Disk,
     pub state: Disk,
+    sync_time: Arc<Mutex<Duration>>,
 }
 
 impl Setup {
@@ -63,7 +65,11 @@ impl Setup {
             log_limits: LogLimits::default(),
             enforcer: Arc::new(NothingToEnforce),
             network: Network::default(),
-            clock: Arc::new(VirtualClock { begun: Instant::now(), ahead_ms: AtomicU64::new(UPTIME_MS) }),
+            clock: Arc::new(VirtualClock {
+                begun: Instant::now(),
+                ahead_ms: AtomicU64::new(UPTIME_MS),
+                cpu: Mutex::default(),
+            }),
             look_at: Vec::new(),
             disks: RefCell::default(),
         }
@@ -78,6 +84,7 @@ impl Setup {
     pub async fn start_at(&self, dir: TempDir, address: String) -> Broker {
         let data = retry(|| DataDir::open_as(dir.path(), || self.next_node())).await;
         let node = data.node_id();
+        let Disks { log, state, sync_time } = self.disks(node);
         let options = Options {
             seed: Some((node << 32) | data.boot()),
             dir: Arc::new(data),
@@ -85,7 +92,9 @@ impl Setup {
             preset: self.preset,
             transport: self.network.attach(node, &address),
             clock: self.clock.clone(),
-            blocking: Blocking::Inline(Arc::new(|driver| drop(tokio::spawn(write_log(driver))))),
+            blocking: Blocking::Inline(Arc::new(move |driver| {
+                drop(tokio::spawn(write_log(driver, sync_time.clone())))
+            })),
             enforcer: self.enforcer.clone(),
             seeds: BTreeMap::new(),
             look_at: self.look_at.clone(),
@@ -94,7 +103,6 @@ impl Setup {
             log_limits: self.log_limits,
             runtime: None,
         };
-        let Disks { log, state } = self.disks(node);
         let log = Arc::new(retry(|| log.open()).await);
         let state = Arc::new(retry(|| state.open()).await);
         let cluster = Cluster::start_on(options, log, state).await.unwrap();
@@ -102,8 +110,13 @@ impl Setup {
     }
 
     pub fn disks(&self, node: u64) -> Disks {
-        let empty = || Disks { log: Disk::new(), state: Disk::new() };
+        let empty = || Disks { log: Disk::new(), state: Disk::new(), sync_time: Arc::new(Mutex::new(SYNC_TIME)) };
         self.disks.borrow_mut().entry(node).or_insert_with(empty).clone()
+    }
+
+    /// Sets the duration of a broker's next writes to its log.
+    pub fn set_sync_time(&self, node: u64, time: Duration) {
+        *self.disks(node).sync_time.lock() = time;
     }
 
     /// Lower node IDs are left for brokers that tests only enrol.
@@ -112,9 +125,10 @@ impl Setup {
     }
 }
 
-async fn write_log(driver: Driver) {
+async fn write_log(driver: Driver, sync_time: Arc<Mutex<Duration>>) {
     while driver.wanted().await {
-        tokio::time::sleep(SYNC_TIME).await;
+        let time = *sync_time.lock();
+        tokio::time::sleep(time).await;
         driver.write_waiting();
     }
     driver.write_waiting();
@@ -134,9 +148,15 @@ impl Broker {
 pub struct VirtualClock {
     begun: Instant,
     ahead_ms: AtomicU64,
+    /// The CPU time used so far, and between two readings.
+    cpu: Mutex<(Duration, Duration)>,
 }
 
 impl VirtualClock {
+    pub fn set_cpu_per_reading(&self, time: Duration) {
+        self.cpu.lock().1 = time;
+    }
+
     /// Moves both clocks forward at once, without firing any timer.
     pub fn advance(&self, by_ms: u64) {
         self.ahead_ms.fetch_add(by_ms, Ordering::Relaxed);
@@ -144,6 +164,12 @@ impl VirtualClock {
 }
 
 impl Clock for VirtualClock {
+    fn thread_cpu_time(&self) -> Duration {
+        let (used, step) = &mut *self.cpu.lock();
+        *used += *step;
+        *used
+    }
+
     fn wall_ms(&self) -> u64 {
         BOOT_WALL_MS + self.boottime_ms()
     }

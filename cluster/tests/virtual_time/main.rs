@@ -9,4 +9,5 @@ mod membership;
 mod monotonic;
 mod network;
 mod proposals;
+mod slow;
 mod watching;

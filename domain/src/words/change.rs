@@ -98,6 +98,7 @@ fn phrase(action: &str, target: &str) -> Option<&'static str> {
         "cluster.raise_version" => "finalise the upgrade",
         "cluster.recover" => "recover the cluster as {}",
         "ca.emergency" => "replace the certificate authority after a theft",
+        "cluster.leave-out" => "leave {} out of the recovered cluster",
         "cluster.recover-owner" => "create a recovery token with the owner role",
         "cluster.restore" => "restore the cluster as {}",
         "cluster.rewind-time" => "set cluster time back",

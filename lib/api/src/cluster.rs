@@ -100,8 +100,11 @@ pub struct BrokerView {
     pub removed: bool,
     /// Number of entries by which its log is behind; known only to the leader.
     pub lag_entries: Option<u64>,
-    /// Time since it last answered the leader, milliseconds; known only to the leader.
+    /// Time since it last answered the responding broker, milliseconds; null unless it is a member.
     pub last_contact_ms: Option<u64>,
+    /// True if it holds the lease that it needs to serve sessions; null if it was not heard from recently.
+    #[serde(default)]
+    pub has_lease: Option<bool>,
     /// Its build. This and the next are null if it was not heard from recently.
     pub build: Option<String>,
     /// Newest cluster version that it supports.

@@ -69,6 +69,8 @@ kinds! {
     ChannelFailing = "channel_failing", Channel, Visible;
     ClockSkew = "clock_skew", Broker, Visible;
     ClusterRolledBack = "cluster_rolled_back", Cluster, Visible;
+    CommandFailed = "command_failed", Broker, Visible;
+    CommandSlow = "command_slow", Broker, Visible;
     ConnectorGroupDown = "connector_group_down", Connector, Visible;
     ConnectorGroupUnused = "connector_group_unused", Connector, Visible;
     ConnectorOffline = "connector_offline", Connector, Masked;
@@ -78,6 +80,7 @@ kinds! {
     DenyPassedByAddress = "deny_passed_by_address", Policy, Visible;
     DenyPassedByEgress = "deny_passed_by_egress", Policy, Visible;
     DiskFull = "disk_full", Broker, Visible;
+    DiskSlow = "disk_slow", Broker, Masked;
     EdgeUnreachable = "edge_unreachable", Broker, Visible;
     GatewayOffline = "gateway_offline", Gateway, Visible;
     GroupsWithSameName = "groups_with_same_name", Cluster, Visible;
@@ -88,6 +91,7 @@ kinds! {
     JoinRuleFailing = "join_rule_failing", Cluster, Visible;
     LeadDeleted = "lead_deleted", Cluster, Visible;
     LeaverMadeCredentials = "leaver_made_credentials", Cluster, Visible;
+    LinkSlow = "link_slow", Broker, Masked;
     LoginsUnconfirmed = "logins_unconfirmed", Cluster, Visible;
     MachineCloned = "machine_cloned", Machine, Visible;
     MachineNotReady = "machine_not_ready", Machine, Masked;

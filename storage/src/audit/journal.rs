@@ -30,6 +30,7 @@ use crate::{
         AUDIT_BATCH_RECORDS, AUDIT_BROKEN_STREAMS, AUDIT_DISK_BYTES, AUDIT_QUEUE_BYTES, AUDIT_QUOTA_BYTES,
         AUDIT_REFUSED_TOTAL, AUDIT_SYNC_SECONDS,
     },
+    sync_times::SyncTimes,
 };
 
 /// Delay before retrying to repair a segment after a failed write.
@@ -105,6 +106,7 @@ struct Shared {
     disk_bytes: AtomicU64,
     quota_bytes: AtomicU64,
     durable: watch::Sender<u64>,
+    sync_times: Arc<SyncTimes>,
 }
 
 struct Inner {
@@ -165,6 +167,7 @@ impl Journal {
             disk_bytes: AtomicU64::new(disk_bytes),
             quota_bytes: AtomicU64::new(options.quota_bytes),
             durable: watch::Sender::new(head.seq),
+            sync_times: Arc::default(),
         });
         let mut writer = Writer { shared: shared.clone(), open: None, durable: head, is_failing: false };
         let thread = std::thread::Builder::new()
@@ -233,6 +236,11 @@ impl Journal {
     /// Sequence number of the last durable record; 0 if there is none.
     pub fn durable_seq(&self) -> u64 {
         *self.shared.durable.borrow()
+    }
+
+    /// How long the recent syncs took.
+    pub fn sync_times(&self) -> Arc<SyncTimes> {
+        self.shared.sync_times.clone()
     }
 
     /// This journal's stream.
@@ -449,7 +457,9 @@ impl Writer {
     fn run(&mut self) {
         while let Some(batch) = self.take() {
             let begun = Instant::now();
+            self.shared.sync_times.begin();
             let result = self.write(&batch);
+            self.shared.sync_times.end();
             metrics::histogram!(AUDIT_SYNC_SECONDS).record(begun.elapsed());
             metrics::histogram!(AUDIT_BATCH_RECORDS).record(batch.waiting.len() as f64);
             // Read before anybody is answered, so that a lone caller's next record is never delayed.

@@ -19,6 +19,7 @@ use crate::{
         LOG_BATCH_BYTES, LOG_BATCH_REQUESTS, LOG_QUEUE_FULL_TOTAL, LOG_QUEUE_REQUESTS, LOG_SYNC_MAX_SECONDS,
         LOG_SYNC_SECONDS, RecentMax,
     },
+    sync_times::SyncTimes,
 };
 
 pub(super) enum Op {
@@ -55,6 +56,7 @@ pub(super) struct Shared {
     /// Like `work`, for a driver.
     wanted: Notify,
     room: Condvar,
+    pub(super) sync_times: Arc<SyncTimes>,
 }
 
 #[derive(Default)]
@@ -144,6 +146,7 @@ impl Shared {
             work: Condvar::new(),
             wanted: Notify::new(),
             room: Condvar::new(),
+            sync_times: Arc::default(),
         }
     }
 
@@ -208,6 +211,8 @@ impl Shared {
             {
                 let inner = self.inner.lock();
                 if !inner.queue.is_empty() || inner.closing {
+                    // The driver waits as long as its simulated disk takes.
+                    self.sync_times.begin();
                     return !inner.closing;
                 }
             }
@@ -426,12 +431,14 @@ impl Shared {
         metrics::histogram!(LOG_BATCH_REQUESTS).record(requests.len() as f64);
         metrics::histogram!(LOG_BATCH_BYTES).record(batch.size_bytes() as f64);
         let begun = Instant::now();
+        self.sync_times.begin();
         let earlier = self.inner.lock().failed.clone();
         let result = match earlier {
             Some(error) => Err(error),
             None if batch.is_empty() => Ok(()),
             None => self.engine.write(batch, sync),
         };
+        self.sync_times.end();
         {
             let mut inner = self.inner.lock();
             if sync {

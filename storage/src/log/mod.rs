@@ -21,7 +21,7 @@ use std::{ops::Range, sync::Arc, thread::JoinHandle};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::{Error, engine::Engine};
+use crate::{Error, engine::Engine, sync_times::SyncTimes};
 use io::{Op, Shared};
 pub use open::{Inspection, inspect, walk};
 
@@ -238,6 +238,11 @@ impl Log {
     /// The error of the first failed write; the log accepts no requests after it.
     pub fn failure(&self) -> Option<Error> {
         self.owner.shared.inner.lock().failed.clone()
+    }
+
+    /// How long the recent syncs took.
+    pub fn sync_times(&self) -> Arc<SyncTimes> {
+        self.owner.shared.sync_times.clone()
     }
 
     /// Age of the oldest request that is not durable yet; 0 if there is none. For the watchdog.

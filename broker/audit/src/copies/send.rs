@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use selvedge_broker_core::routing::Routing;
-use selvedge_cluster::Cluster;
+use selvedge_cluster::{Cluster, transfer_time};
 use selvedge_domain::State;
 use selvedge_domain::rows::Broker;
 use selvedge_proto::relay::copies_client::CopiesClient;
@@ -163,8 +163,9 @@ impl Sender {
     }
 
     async fn store(&self, holder: u64, request: StoreRequest) -> Result<(), Status> {
-        let mut client = CopiesClient::new(self.cluster.channel(holder));
-        let stored = tokio::time::timeout(REQUEST_TIMEOUT, client.store(request)).await;
+        let mut client = CopiesClient::new(self.cluster.bulk_channel(holder));
+        let timeout = REQUEST_TIMEOUT + transfer_time(request.records.iter().map(Vec::len).sum());
+        let stored = tokio::time::timeout(timeout, client.store(request)).await;
         stored.map_err(|_| Status::deadline_exceeded("no answer"))?.map(drop)
     }
 }

@@ -1,7 +1,7 @@
 //! Draining: no new sessions, all ends are sent to other brokers, and the sessions left at the deadline are cut.
 //!
 //! A drain begins in the log (`cluster drain`), where its deadline survives a restart, or when this process is told to
-//! stop. A broker that cannot write audit records sends its ends away too, but cuts nothing.
+//! stop. A broker that cannot write audit records, or whose disk is slow, sends its ends away too, but cuts nothing.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -115,16 +115,17 @@ impl Edge {
         self.is_draining() || self.unrecorded.load(Ordering::Acquire)
     }
 
-    /// Sends ends away while the journal cannot be written and there is another broker, and lets them back afterwards.
+    /// Sends ends away while the journal is unwritable or slow and there is a better broker, and lets them back afterwards.
     fn follow_journal(&self) {
         let is_lasting = self.audit.failure().is_some_and(|gap| gap.since_ms + UNRECORDED_MS < self.ground.now_ms());
-        let is_open = |broker: Broker| {
+        let is_open = |broker: &Broker| {
             // If no broker can record, all but one send their ends away, and none goes back and forth.
             let stays = self.unrecorded.load(Ordering::Acquire) && broker.node < self.ground.node();
             let is_other = broker.node != self.ground.node() && !broker.removed && broker.has(BrokerRole::Edge);
             is_other && self.routing.load(broker.node).is_some_and(|load| !load.draining || stays && !broker.draining)
         };
-        let sends_away = is_lasting && self.ground.state().rows::<Broker>().any(is_open);
+        let is_better = |broker: Broker| (is_lasting || self.ground.has_faster_disk(broker.node)) && is_open(&broker);
+        let sends_away = self.ground.state().rows::<Broker>().any(is_better);
         if self.unrecorded.swap(sends_away, Ordering::AcqRel) != sends_away && !self.is_draining() {
             self.ends
                 .all()

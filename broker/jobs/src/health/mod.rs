@@ -17,6 +17,7 @@ mod outages;
 mod own;
 pub mod phones;
 pub mod readmissions;
+mod slow;
 pub mod unresolved;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,7 +63,8 @@ fn examine(context: &JobsContext, of_others: Vec<Finding>) -> Health {
     let broker = state.broker(status.node).map(|broker| broker.name).unwrap_or_default();
     // Either every machine is offline for one reason, or what this broker knows about them is out of date.
     if let Some(finding) = rolled_back(&state).or_else(|| cut_off(context, &broker)) {
-        return Health { healthy: false, broker, findings: vec![finding], notes: Vec::new() };
+        let findings = [vec![finding], slow::findings(&state, context.cluster.troubles())].concat();
+        return Health { healthy: false, broker, findings, notes: Vec::new() };
     }
     let (mut findings, mut notes) = of_cluster(context, &state, &status);
     findings.extend(own::findings(context));
@@ -112,6 +114,7 @@ fn cut_off(context: &JobsContext, broker: &str) -> Option<Finding> {
 pub(crate) fn of_cluster(context: &JobsContext, state: &Applied, status: &Status) -> (Vec<Finding>, Vec<String>) {
     let fleet = Fleet::new(state, context.routing.as_deref());
     let mut findings = members(state, status, context.routing.as_deref());
+    findings.extend(slow::findings(state, context.cluster.troubles()));
     findings.extend(identities::quarantined(state));
     findings.extend(identities::cloned(context, state));
     findings.extend(versions(state, status));

@@ -161,7 +161,7 @@ mod tests {
                 "connector_offline a (1-7), connector_too_old a, machine_not_ready a (1-7)",
             ),
             (Object::Machine(EnrolKind::Agent, id), "agent_rules_too_large a, machine_not_ready a (1-7)"),
-            (Object::Broker(7), "broker_lags a"),
+            (Object::Broker(7), "broker_lags a, disk_slow a, link_slow a"),
             (Object::Application(id), "application_unreachable a"),
             (Object::ConnectorGroup(id), ""),
         ] {

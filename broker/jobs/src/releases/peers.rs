@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
-use selvedge_cluster::Cluster;
+use selvedge_cluster::{Cluster, transfer_time};
 use selvedge_domain::rows::Broker;
 use selvedge_proto::relay::admin_client::AdminClient;
 use selvedge_proto::relay::{BrokerUpdate, BrokerUpdateRequest, HeldRelease, ReleaseChunkRequest, ReleasesRequest};
@@ -22,7 +22,6 @@ use crate::{JobsContext, Site};
 /// Only the newest releases of a folder are listed, because each is verified for every request.
 const LISTED_MAX: usize = 16;
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
-/// Chunks are small and requested one at a time, because sessions are dialled over the same connection.
 const CHUNK_BYTES: u64 = 512 * 1_024;
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -118,8 +117,13 @@ impl Peer {
     }
 
     async fn chunk(self, name: String, offset: u64) -> io::Result<Bytes> {
-        let mut client = AdminClient::new(self.cluster.channel(self.node));
-        match timeout(CHUNK_TIMEOUT, client.release_chunk(ReleaseChunkRequest { name, offset })).await? {
+        let mut client = AdminClient::new(self.cluster.bulk_channel(self.node));
+        match timeout(
+            CHUNK_TIMEOUT + transfer_time(CHUNK_BYTES as usize),
+            client.release_chunk(ReleaseChunkRequest { name, offset }),
+        )
+        .await?
+        {
             Ok(reply) => Ok(reply.into_inner().data.into()),
             Err(status) if status.code() == tonic::Code::NotFound => {
                 Err(io::Error::new(io::ErrorKind::NotFound, status.message()))

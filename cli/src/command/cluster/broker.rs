@@ -94,7 +94,9 @@ pub(crate) fn table(view: &ClusterView) -> anyhow::Result<()> {
         let is_silent = row.last_contact_ms.is_some_and(|ms| ms > SILENT_MS);
         let state = match (row.removed, row.draining) {
             (true, _) => "removed",
+            _ if row.raft == "none" => "not joined",
             _ if is_silent => "not responding",
+            _ if row.has_lease == Some(false) => "no lease",
             (_, true) => "draining",
             _ => "serving",
         };

@@ -178,6 +178,7 @@ async fn begin(
             "epoch": restored.begun.position.epoch, "held": restored.holds, "survivors": restored.survivors,
             "revoked_beyond": beyond.revoked.len(), "disabled_beyond": beyond.disabled.len() + beyond.barred.len() + beyond.reset.len(),
             "token": token, "token_file": file, "changes_to_repeat": changes_to_repeat(&restored),
+            "left_out": restored.left_out,
         }))?;
         return Ok(ExitCode::SUCCESS);
     }
@@ -226,6 +227,16 @@ fn show(restored: &Restored, of: &OfBroker, token: Option<&str>) -> anyhow::Resu
     let (revoked, disabled) = (beyond.revoked.len(), beyond.disabled.len() + beyond.barred.len() + beyond.reset.len());
     if revoked + disabled > 0 {
         output::line(format_args!("later     {revoked} revoked, {disabled} disabled or deleted"))?;
+    }
+    for it in &restored.left_out {
+        output::line(format_args!(
+            "left out  entry {}: `{}` by {} at {}, because it panics: {} (SE0107)",
+            it.index,
+            it.command,
+            it.actor,
+            output::moment(it.time_ms),
+            output::clean(&it.panic)
+        ))?;
     }
     output::line(match restored.holds {
         true => {

@@ -21,11 +21,12 @@ use crate::output;
 /// The file with the settings taken from a backup. Options and variables override them.
 const RESTORED: &str = "restored.toml";
 /// Settings and tables that depend on neither the old server's files nor its addresses.
-const PORTABLE: [&str; 14] = [
+const PORTABLE: [&str; 15] = [
     "audit",
     "backup.enabled",
     "backup.interval",
     "backup.keep",
+    "disk_stall_limit_s",
     "drain_on_stop_s",
     "limits",
     "log",

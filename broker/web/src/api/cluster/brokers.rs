@@ -52,6 +52,7 @@ pub(crate) async fn show(State(context): State<Arc<Context>>, caller: Caller, Se
             this: status.node == row.node,
             lag_entries: member.and_then(|member| member.lag_entries),
             last_contact_ms: member.and_then(|member| member.last_contact_ms),
+            has_lease: member.and_then(|member| member.has_lease),
             build: member.and_then(|member| member.build.clone()),
             version: member.and_then(|member| member.version),
             holds_raise_back: version_next.is_some() && member.is_some_and(|member| member.version < version_next),
