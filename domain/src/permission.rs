@@ -1,6 +1,7 @@
 //! What administrators may do: each role is a set of permissions.
 
 use crate::command::{Actor, ActorKind, Rejected, RejectedCode};
+use crate::id::Id;
 use crate::rows::{Account, AdminRole, Login, Token, User};
 use crate::state::State;
 
@@ -89,14 +90,20 @@ impl State {
     /// Roles that a user has, through groups, delegations or as an owner's account.
     pub fn roles_of<'a>(&'a self, user: &'a User) -> impl Iterator<Item = AdminRole> + 'a {
         // `owner` cannot be mapped, so such a row would be wrong.
-        let mapped = self.groups_of(user).map(|group| group.role()).filter(|role| *role != AdminRole::Owner);
-        let mapped = mapped.chain(self.scope_of_user(user).map(|_| AdminRole::Lead));
+        let groups = self.group_ids_of(user).filter_map(|id| self.group_head(id));
+        let mapped = groups.map(|group| group.role()).filter(|role| *role != AdminRole::Owner);
+        let mapped = mapped.chain(self.leads_among(user).next().map(|_| AdminRole::Lead));
         mapped.chain(self.by_id::<Account>(user.id()).filter(|account| account.is_owner).map(|_| AdminRole::Owner))
     }
 
     /// Roles that a user has in a login. No identity provider can sign in an owner.
     pub fn roles_in<'a>(&'a self, login: &'a Login, user: &'a User) -> impl Iterator<Item = AdminRole> + 'a {
         self.roles_of(user).filter(|role| *role != AdminRole::Owner || login.is_local())
+    }
+
+    /// Returns true if a group exists, and has a role or leads a delegation.
+    pub fn is_privileged_group(&self, id: Id) -> bool {
+        self.group_head(id).is_some_and(|group| group.role() != AdminRole::Unspecified || self.is_lead(id))
     }
 
     /// Returns true if a token can be used. An owner's token that expires last remains valid: without it, nobody could

@@ -29,15 +29,14 @@ pub fn for_scope(state: &State, scope: Option<&Scope>, mut keys: Vec<Key>) -> Ve
 
 /// The keys that a transaction keeps: those of its objects, and of the existing objects that it renames.
 pub fn kept(there: &[Key], objects: &[Object]) -> Vec<Key> {
-    let exists =
-        |key: Key| there.iter().any(|it| it.kind == key.kind && it.name.to_lowercase() == key.name.to_lowercase());
-    let renamed = objects.iter().filter_map(|object| object.renamed_from().filter(|_| !exists(object.key())));
+    let there = BTreeSet::from_iter(there.iter().map(folded));
+    let renamed =
+        objects.iter().filter_map(|object| object.renamed_from().filter(|_| !there.contains(&folded(&object.key()))));
     objects.iter().map(Object::key).chain(renamed).collect()
 }
 
 /// Existing objects that are not among those given.
 pub fn missing(there: &[Key], given: &[Key]) -> Vec<Key> {
-    let folded = |key: &Key| (key.kind, key.name.to_lowercase());
     let names: BTreeSet<_> = given.iter().map(folded).collect();
     let kinds: BTreeSet<Kind> = given.iter().map(|key| key.kind).chain(ALWAYS).collect();
     there.iter().filter(|key| kinds.contains(&key.kind) && !names.contains(&folded(key))).cloned().collect()
@@ -57,6 +56,10 @@ pub fn doubt(there: &[Key], gone: &[Key]) -> Option<String> {
     });
     let most: Vec<String> = most.collect();
     (!most.is_empty()).then(|| format!("this would delete {}", most.join(", ")))
+}
+
+fn folded(key: &Key) -> (Kind, String) {
+    (key.kind, key.name.to_lowercase())
 }
 
 #[cfg(test)]

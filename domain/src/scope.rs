@@ -1,8 +1,10 @@
 //! What a team lead may see and change. `decide/delegation/` enforces the limits on changes.
 
+use std::collections::BTreeSet;
+
 use crate::rows::{Delegation, Group, Login, Policy, Segment, User};
 use crate::spec::{Key, Kind};
-use crate::state::{IndexKey, Table};
+use crate::state::{IndexKey, Shared, Table};
 use crate::{Actor, Id, Permission, Rejected, State};
 
 /// The delegations that one user leads.
@@ -75,17 +77,36 @@ impl State {
 
     /// The delegations that name a user or one of their groups, if any do.
     pub fn scope_of_user(&self, user: &User) -> Option<Scope> {
-        if self.count(Table::Delegation) == 0 {
-            return None;
-        }
-        let groups = self.groups_of(user).filter(|group| !group.disabled).map(|group| group.id());
-        let ids: Vec<Id> = groups.chain(user.id).collect();
-        let delegations: Vec<_> = self.rows::<Delegation>().filter(|it| ids.iter().any(|id| it.names(*id))).collect();
+        let leads = BTreeSet::from_iter(self.leads_among(user));
+        let ids = leads.iter().flat_map(|lead| self.ids_sharing(Table::Delegation, &Shared::Named(*lead)));
+        let delegations = BTreeSet::from_iter(ids).into_iter().filter_map(|id| self.by_id::<Delegation>(id));
+        let delegations = Vec::from_iter(delegations.filter(|it| leads.iter().any(|lead| it.names(*lead))));
         (!delegations.is_empty()).then_some(Scope { delegations })
     }
 
     /// Returns true if the members of a group are leads.
     pub fn is_lead_group(&self, group: &Group) -> bool {
-        self.rows::<Delegation>().any(|it| it.names(group.id()))
+        self.is_lead(group.id())
+    }
+
+    /// Returns true if a delegation names this user or group.
+    pub fn is_lead(&self, id: Id) -> bool {
+        self.count(Table::Delegation) > 0
+            && self
+                .ids_sharing(Table::Delegation, &Shared::Named(id))
+                .any(|found| self.by_id::<Delegation>(found).is_some_and(|it| it.names(id)))
+    }
+
+    /// Of a user and their enabled groups, those that a delegation names.
+    pub(crate) fn leads_among<'a>(&'a self, user: &'a User) -> impl Iterator<Item = Id> + 'a {
+        let ids = (self.count(Table::Delegation) > 0).then(|| self.group_ids_of(user).chain(user.id));
+        ids.into_iter().flatten().filter(|id| self.is_lead(*id) && !self.is_disabled_group(*id))
+    }
+
+    /// The oldest delegation of any of a segment's groups.
+    pub(crate) fn delegation_of(&self, segment: &Segment) -> Option<Delegation> {
+        let ids = segment.groups.iter().flat_map(|group| self.ids_sharing(Table::Delegation, &Shared::Owner(*group)));
+        let mut delegations = BTreeSet::from_iter(ids).into_iter().filter_map(|id| self.by_id::<Delegation>(id));
+        delegations.find(|it| segment.groups.contains(&it.segment_group))
     }
 }

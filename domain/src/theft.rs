@@ -99,7 +99,12 @@ impl Review {
 impl Suspects {
     /// Returns true if a certificate may be the thief's, and is not revoked already.
     pub fn has_certificate(&self, row: &Certificate) -> bool {
-        let is_recent = issued_ms(row) >= self.since_ms || self.certificates.contains(&row.serial);
+        self.is_suspect(row, self.certificates.contains(&row.serial))
+    }
+
+    /// Like [`Self::has_certificate`], for a caller that knows whether `certificates` lists the serial number.
+    pub(crate) fn is_suspect(&self, row: &Certificate, is_listed: bool) -> bool {
+        let is_recent = issued_ms(row) >= self.since_ms || is_listed;
         is_recent && !row.revoked && !self.confirms(row)
     }
 

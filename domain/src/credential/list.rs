@@ -3,7 +3,7 @@
 use crate::rows::{
     Account, Device, Directory, EnrolKey, EnrolKind, JoinRule, Login, Maker, PortalGroup, PortalToken, Token, User,
 };
-use crate::state::Table;
+use crate::state::{Shared, Table};
 use crate::{Feature, Id, Permission, State};
 
 /// Every kind of credential. Certificates belong to enrolled identities, which are revoked as a whole.
@@ -101,6 +101,12 @@ impl State {
         };
         let mut found = Vec::new();
         match kind {
+            // These never act as a user.
+            CredentialKind::AdminToken
+            | CredentialKind::ScimToken
+            | CredentialKind::JoinToken
+            | CredentialKind::JoinRule
+                if user.is_some() => {}
             CredentialKind::AdminToken => {
                 for row in self.rows::<Token>().filter(|row| self.is_valid(row)) {
                     let label = format!("{} token", row.role().name());
@@ -114,7 +120,9 @@ impl State {
             }
             CredentialKind::JoinToken | CredentialKind::Code => {
                 let is_code = kind == CredentialKind::Code;
-                let rows = self.rows::<EnrolKey>().filter(|row| is_code == (row.kind() == EnrolKind::Device));
+                let rows: Vec<EnrolKey> =
+                    user.map_or_else(|| self.rows().collect(), |user| self.sharing(&Shared::Owner(user)));
+                let rows = rows.into_iter().filter(|row| is_code == (row.kind() == EnrolKind::Device));
                 for row in rows.filter(|row| !row.revoked && row.expires_ms > now_ms && row.uses < row.uses_max) {
                     found.push(Issued {
                         user: row.target.filter(|_| is_code),

@@ -385,7 +385,7 @@ impl<'a> Draft<'a> {
     }
 
     fn evolve_members(&mut self, change: &crate::event::MembersChanged) {
-        let Some(group) = change.group.and_then(|id| self.state.by_id::<rows::Group>(id)) else { return };
+        let Some(group) = change.group.and_then(|id| self.state.group_head(id)) else { return };
         let changes = change.added.iter().map(|n| (*n, true)).chain(change.removed.iter().map(|n| (*n, false)));
         let mut changed = BTreeMap::new();
         for (number, joined) in changes {

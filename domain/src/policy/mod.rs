@@ -72,7 +72,7 @@ pub use explain::{
 pub use fact::Fact;
 pub use gaps::{Gap, GapKind, denies_of_networks, gaps};
 pub use index::{Broken, PolicyIndex};
-pub(crate) use names::{admits, directory_of, excludes, names_in, resolve, without_names};
+pub(crate) use names::{Effects, directory_of, names_in, resolve, without_names};
 pub use names::{is_there, mistaken, name_now, profiles, rule_now, text_now, unresolved};
 pub use other_routes::other_routes;
 pub use publishing::keep_tests;

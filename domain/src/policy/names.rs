@@ -1,5 +1,6 @@
 //! Names of objects in policies: resolving them, keeping them current, and finding those that no longer resolve.
 
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
@@ -15,17 +16,16 @@ use crate::state::{IndexKey, State, Table, Unnamed};
 
 /// Resolves a name in a policy to the object that it refers to now.
 pub(crate) fn resolve(state: &State, kind: &str, name: &str) -> Result<Id, Unnamed> {
-    let index = IndexKey::name(name);
-    let found = match kind {
-        "User" => return state.user_named(name).map(|row| row.id()),
-        "Group" => return state.group_named(name).map(|row| row.id()),
-        "Workload" => state.find::<rows::Workload>(index).map(|row| row.id()),
-        "Segment" => state.find::<rows::Segment>(index).map(|row| row.id()),
-        "SegmentGroup" => state.find::<rows::SegmentGroup>(index).map(|row| row.id()),
-        "Software" => state.find::<rows::Software>(index).map(|row| row.id()),
-        _ => None,
+    let table = match kind {
+        "User" => return state.user_id_named(name),
+        "Group" => return state.group_id_named(name),
+        "Workload" => Table::Workload,
+        "Segment" => Table::Segment,
+        "SegmentGroup" => Table::SegmentGroup,
+        "Software" => Table::Software,
+        _ => return Err(Unnamed::Unknown),
     };
-    found.ok_or(Unnamed::Unknown)
+    state.find_id(table, &IndexKey::name(name)).ok_or(Unnamed::Unknown)
 }
 
 /// Returns true if the object that a reference is bound to exists.
@@ -50,9 +50,10 @@ fn object(state: &State, reference: &Reference) -> Option<(Option<Id>, String)> 
     let id = reference.id?;
     match reference.kind.as_str() {
         "User" => state.by_id::<rows::User>(id).map(|row| (row.directory, row.user_name)),
-        "Group" => state.by_id::<rows::Group>(id).map(|row| (row.directory, row.display_name)),
+        "Group" => state.group_head(id).map(|row| (row.directory, row.display_name)),
         "Workload" => state.by_id::<rows::Workload>(id).map(|row| (None, row.name)),
-        "Segment" => state.by_id::<rows::Segment>(id).map(|row| (None, row.name)),
+        // The name is the second field, and precedes the hosts.
+        "Segment" => state.head::<rows::Segment>(Table::Segment, id, 2).map(|row| (None, row.name)),
         "SegmentGroup" => state.by_id::<rows::SegmentGroup>(id).map(|row| (None, row.name)),
         "Software" => state.by_id::<rows::Software>(id).map(|row| (None, row.spec.name)),
         _ => None,
@@ -212,37 +213,61 @@ fn literals(text: &str) -> Vec<(&str, Range<usize>)> {
     found
 }
 
-/// Returns true if reference `$number` of a stored policy can only take access away from what it names, never grant it.
-pub(crate) fn excludes(template: &str, number: usize) -> bool {
-    excludes_if(template, number, "forbid")
+/// Whether the references of a stored policy grant access or take it away. Parses the policy once, on first use.
+pub(crate) struct Effects<'a> {
+    template: &'a str,
+    /// The entities that may grant access, and those that may take it away. None if the template is not valid.
+    entities: OnceCell<Option<[BTreeSet<String>; 2]>>,
 }
 
-/// Returns true if reference `$number` of a stored policy can only grant access to what it names, never take it away.
-pub(crate) fn admits(template: &str, number: usize) -> bool {
-    excludes_if(template, number, "permit")
+impl<'a> Effects<'a> {
+    pub fn of(template: &'a str) -> Self {
+        Self { template, entities: OnceCell::new() }
+    }
+
+    /// For a caller that has parsed the template already.
+    pub fn of_json(policy: &Value) -> Self {
+        Self { template: "", entities: OnceCell::from(Some(by_effect(policy))) }
+    }
+
+    /// Returns true if reference `$number` can only take access away from what it names, never grant it.
+    pub fn excludes(&self, number: usize) -> bool {
+        self.entities().is_some_and(|[granting, _]| !granting.contains(&format!("${number}")))
+    }
+
+    /// Returns true if reference `$number` can only grant access to what it names, never take it away.
+    pub fn admits(&self, number: usize) -> bool {
+        self.entities().is_some_and(|[_, denying]| !denying.contains(&format!("${number}")))
+    }
+
+    fn entities(&self) -> Option<&[BTreeSet<String>; 2]> {
+        self.entities.get_or_init(|| Some(by_effect(&serde_json::from_str(self.template).ok()?))).as_ref()
+    }
 }
 
-/// Like [`excludes`], supposing that `effect` is the effect that takes access away.
-fn excludes_if(template: &str, number: usize, effect: &str) -> bool {
-    let Ok(policy) = serde_json::from_str::<Value>(template) else { return false };
-    let is_forbid = policy["effect"] == effect;
-    let id = format!("${number}");
-    let mut admits = false;
-    for part in ["principal", "resource"] {
-        scan(&policy[part], &id, Some(is_forbid), &mut admits);
-    }
-    for clause in policy["conditions"].as_array().into_iter().flatten() {
-        scan(&clause["body"], &id, Some(is_forbid != (clause["kind"] == "unless")), &mut admits);
-    }
-    !admits
+/// The entities that may gain access if `forbid` takes access away, and those that may if `permit` did.
+fn by_effect(policy: &Value) -> [BTreeSet<String>; 2] {
+    ["forbid", "permit"].map(|effect| {
+        let is_forbid = policy["effect"] == effect;
+        let mut admitted = BTreeSet::new();
+        for part in ["principal", "resource"] {
+            scan(&policy[part], Some(is_forbid), &mut admitted);
+        }
+        for clause in policy["conditions"].as_array().into_iter().flatten() {
+            scan(&clause["body"], Some(is_forbid != (clause["kind"] == "unless")), &mut admitted);
+        }
+        admitted
+    })
 }
 
 /// `excludes` is true if an entity at this position loses access, false if it gains access, and none if it may do
 /// either.
-fn scan(value: &Value, id: &str, excludes: Option<bool>, admits: &mut bool) {
+fn scan(value: &Value, excludes: Option<bool>, admitted: &mut BTreeSet<String>) {
     match value {
         Value::Object(fields) => {
-            *admits |= excludes != Some(true) && fields.get("id").is_some_and(|field| field == id);
+            if excludes != Some(true) {
+                admitted.extend(fields.get("id").and_then(Value::as_str).map(str::to_owned));
+            }
             for (key, field) in fields {
                 let within = match key.as_str() {
                     "!" => excludes.map(|excludes| !excludes),
@@ -252,10 +277,10 @@ fn scan(value: &Value, id: &str, excludes: Option<bool>, admits: &mut bool) {
                     "if" => None,
                     _ => excludes,
                 };
-                scan(field, id, within, admits);
+                scan(field, within, admitted);
             }
         }
-        Value::Array(items) => items.iter().for_each(|item| scan(item, id, excludes, admits)),
+        Value::Array(items) => items.iter().for_each(|item| scan(item, excludes, admitted)),
         _ => {}
     }
 }
@@ -267,6 +292,9 @@ fn is_plain(operand: &Value) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+    use serde_json::json;
+
     use super::*;
     use crate::policy::compile;
     use crate::spec;
@@ -307,7 +335,73 @@ mod tests {
         ] {
             let policy =
                 spec::Policy { name: "p".to_owned(), cedar: cedar.to_owned(), simulate: false, ..Default::default() };
-            assert_eq!(excludes(&compile(&policy).unwrap().template, 0), expected, "{cedar}");
+            assert_eq!(Effects::of(&compile(&policy).unwrap().template).excludes(0), expected, "{cedar}");
+        }
+    }
+
+    /// Whether one reference only excludes, supposing that `effect` is the effect that takes access away.
+    fn excludes_if(template: &str, number: usize, effect: &str) -> bool {
+        let Ok(policy) = serde_json::from_str::<Value>(template) else { return false };
+        let is_forbid = policy["effect"] == effect;
+        let id = format!("${number}");
+        let mut admits = false;
+        for part in ["principal", "resource"] {
+            scan_for(&policy[part], &id, Some(is_forbid), &mut admits);
+        }
+        for clause in policy["conditions"].as_array().into_iter().flatten() {
+            scan_for(&clause["body"], &id, Some(is_forbid != (clause["kind"] == "unless")), &mut admits);
+        }
+        !admits
+    }
+
+    /// `excludes` is true if an entity at this position loses access, false if it gains access, and none if it may do
+    /// either.
+    fn scan_for(value: &Value, id: &str, excludes: Option<bool>, admits: &mut bool) {
+        match value {
+            Value::Object(fields) => {
+                *admits |= excludes != Some(true) && fields.get("id").is_some_and(|field| field == id);
+                for (key, field) in fields {
+                    let within = match key.as_str() {
+                        "!" => excludes.map(|excludes| !excludes),
+                        // Between two entities, `!=` negates `==`; a comparison of conditions may go either way.
+                        "==" | "!=" if !["left", "right"].iter().all(|side| is_plain(&field[side])) => None,
+                        "!=" => excludes.map(|excludes| !excludes),
+                        "if" => None,
+                        _ => excludes,
+                    };
+                    scan_for(field, id, within, admits);
+                }
+            }
+            Value::Array(items) => items.iter().for_each(|item| scan_for(item, id, excludes, admits)),
+            _ => {}
+        }
+    }
+
+    fn expression() -> impl Strategy<Value = Value> {
+        let entity = (0..6).prop_map(|number| json!({ "Value": { "__entity": { "id": format!("${number}") } } }));
+        entity.prop_recursive(3, 12, 2, |inner| {
+            let operator = proptest::sample::select(&["!", "==", "!=", "if", "&&"][..]);
+            (operator, inner.clone(), inner)
+                .prop_map(|(it, left, right)| json!({ it: { "left": left, "right": right } }))
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn one_pass_finds_the_effect_that_a_search_for_each_reference_finds(
+            effect in "permit|forbid",
+            kind in "when|unless",
+            parts in proptest::array::uniform2(expression()),
+            is_valid in proptest::bool::weighted(0.9),
+        ) {
+            let conditions = json!([{ "kind": kind, "body": parts[1] }]);
+            let policy = json!({ "effect": effect, "principal": parts[0], "conditions": conditions });
+            let template = &policy.to_string()[usize::from(!is_valid)..];
+            let effects = Effects::of(template);
+            for number in 0..6 {
+                prop_assert_eq!(effects.excludes(number), excludes_if(template, number, "forbid"));
+                prop_assert_eq!(effects.admits(number), excludes_if(template, number, "permit"));
+            }
         }
     }
 }

@@ -4,7 +4,7 @@ use super::{ConnectorGroup, Reference, Row, SegmentGroup, by_id};
 use crate::id::Id;
 use crate::policy::{is_there, name_now};
 use crate::spec;
-use crate::state::{IndexKey, State, Table};
+use crate::state::{IndexKey, Shared, State, Table};
 
 /// The leads of a segment group, and what is allotted to it. Since version 4.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -31,7 +31,10 @@ pub struct Delegation {
     #[prost(message, repeated, tag = "7")]
     pub connector_groups: Vec<Id>,
 }
-by_id!(Delegation, Table::Delegation, |r| vec![IndexKey::name(&r.name)]);
+by_id!(Delegation, Table::Delegation, |r| {
+    let shared = r.leads.iter().filter_map(|lead| lead.id).map(Shared::Named).chain([Shared::Owner(r.segment_group)]);
+    shared.map(|shared| IndexKey::Shared(shared, r.id())).chain([IndexKey::name(&r.name)]).collect()
+});
 
 impl Delegation {
     /// The delegation as users write it, without deleted leads.

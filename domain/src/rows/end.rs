@@ -168,7 +168,10 @@ pub struct EnrolKey {
     #[prost(bool, tag = "13")]
     pub ephemeral: bool,
 }
-by_id!(EnrolKey, Table::EnrolKey, |r| vec![IndexKey::Secret(r.secret_sha256.clone())]);
+by_id!(EnrolKey, Table::EnrolKey, |r| {
+    let target = r.target.map(|target| IndexKey::Shared(Shared::Owner(target), r.id()));
+    [IndexKey::Secret(r.secret_sha256.clone())].into_iter().chain(target).collect()
+});
 
 /// The result of one use of an enrolment secret; a repeated request with the same public key gets the same answer.
 #[derive(Clone, PartialEq, prost::Message)]

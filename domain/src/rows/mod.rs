@@ -60,7 +60,7 @@ pub use organisation::{Branding, Organisation};
 pub(crate) use person::DirectoryLabel;
 pub(crate) use person::DirectoryStanding;
 pub(crate) use person::LISTED;
-pub use person::{Bar, Directory, Group, Members, MembershipEnd, User};
+pub use person::{Bar, Directory, Group, GroupHead, Members, MembershipEnd, User};
 pub use phone::{Phone, PhoneAccess};
 pub use policy::{Policy, PolicyMode, Reference};
 pub use portal::{Challenge, Portal, PortalGroup, WebApplication};

@@ -277,6 +277,27 @@ impl Group {
         self.display_name.strip_suffix(')')?.strip_suffix(self.external_id.as_str())?.strip_suffix(" (")
     }
 }
+/// The fields of a [`Group`] that precede its `users`. Reading them takes no longer for a long list.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct GroupHead {
+    /// As in [`Group`].
+    #[prost(uint32, tag = "2")]
+    pub number: u32,
+    /// As in [`Group`].
+    #[prost(message, optional, tag = "3")]
+    pub directory: Option<Id>,
+    /// As in [`Group`].
+    #[prost(string, tag = "4")]
+    pub display_name: String,
+    /// As in [`Group`].
+    #[prost(enumeration = "AdminRole", tag = "9")]
+    pub role: i32,
+}
+
+impl GroupHead {
+    pub(crate) const TAG_LAST: u32 = 9;
+}
+
 /// In the index, the kind of a name that a list has bound to a user.
 pub(crate) const LISTED: &str = "Listed";
 
@@ -285,6 +306,9 @@ by_id!(Group, Table::Group, |r| {
     let mut keys =
         vec![IndexKey::scoped(directory, &r.display_name), IndexKey::Number(r.number), IndexKey::Listed(directory)];
     keys.extend(r.is_pushed().then(|| IndexKey::Shared(Shared::Owner(directory), r.id())));
+    if !r.external_id.is_empty() {
+        keys.push(IndexKey::Shared(Shared::External(directory, r.external_id.clone()), r.id()));
+    }
     keys.extend(super::transition::disabled_keys(r.id(), r.disabled, &r.former_names));
     keys.extend(r.source_name().map(|name| IndexKey::Shared(Shared::awaited("Group", name), r.id())));
     let awaited = r.users.iter().filter(|user| user.id.is_none());

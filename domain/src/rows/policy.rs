@@ -70,6 +70,13 @@ by_id!(Policy, Table::Policy, |r| {
     keys
 });
 
+impl Policy {
+    /// The objects that it refers to, with their namesakes.
+    pub(crate) fn into_named(self) -> impl Iterator<Item = Id> {
+        self.references.into_iter().flat_map(|reference| reference.id.into_iter().chain(reference.namesakes))
+    }
+}
+
 /// A reference from a policy to an object. It stays bound to the object even if that is renamed.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Reference {

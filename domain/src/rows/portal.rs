@@ -43,6 +43,7 @@ pub struct WebApplication {
 by_id!(WebApplication, Table::WebApplication, |r| vec![
     IndexKey::name(&r.spec.name),
     IndexKey::Shared(Shared::Owner(r.group), r.id()),
+    IndexKey::Shared(Shared::Named(r.segment), r.id()),
     IndexKey::Shared(Shared::External(r.group, r.spec.hostname.clone()), r.id()),
 ]);
 

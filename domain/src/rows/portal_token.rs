@@ -42,7 +42,10 @@ pub struct PortalToken {
     #[prost(bool, tag = "11")]
     pub revoked: bool,
 }
-by_id!(PortalToken, Table::PortalToken, |r| vec![IndexKey::Shared(Shared::Owner(r.owner), r.id())]);
+by_id!(PortalToken, Table::PortalToken, |r| vec![
+    IndexKey::Shared(Shared::Owner(r.owner), r.id()),
+    IndexKey::Shared(Shared::Named(r.application), r.id()),
+]);
 
 impl PortalToken {
     /// Whose permissions apply.

@@ -121,6 +121,9 @@ by_id!(Segment, Table::Segment, |r| {
     if !r.networks.is_empty() {
         keys.push(IndexKey::Shared(Segment::with_networks(), r.id()));
     }
+    if !r.published_by.is_empty() {
+        keys.push(IndexKey::Shared(Segment::of_publisher(&r.published_by), r.id()));
+    }
     keys
 });
 
@@ -128,6 +131,11 @@ impl Segment {
     /// The index key of the segments that have networks.
     pub(crate) fn with_networks() -> Shared {
         Shared::awaited("Network", "")
+    }
+
+    /// The index key of the segments that a join rule has published.
+    pub(crate) fn of_publisher(rule: &str) -> Shared {
+        Shared::awaited("JoinRule", rule)
     }
 
     /// Returns true if it is no longer published, and is kept only because something names it.

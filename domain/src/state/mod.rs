@@ -11,6 +11,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -293,6 +294,11 @@ impl State {
         self.row(&id.key())
     }
 
+    /// The fields up to number `last` of the row with this ID. Takes no longer if the later fields are large.
+    pub(crate) fn head<M: prost::Message + Default>(&self, table: Table, id: Id, last: u32) -> Option<M> {
+        self.stored(table, &id.key()).map(|row| decoded(upto(row, last)))
+    }
+
     /// All rows of a table, in key order.
     pub fn rows<R: Row>(&self) -> impl Iterator<Item = R> + '_ {
         self.tables[R::TABLE as usize].values().map(|value| decoded(value))
@@ -331,8 +337,8 @@ impl State {
     }
 
     /// Key and stored size of each row of a table, in key order.
-    pub(crate) fn sizes(&self, table: Table) -> Vec<(Vec<u8>, usize)> {
-        self.tables[table as usize].iter().map(|(key, row)| (key.as_bytes().to_vec(), row.len())).collect()
+    pub(crate) fn sizes(&self, table: Table) -> impl Iterator<Item = (&[u8], usize)> {
+        self.tables[table as usize].iter().map(|(key, row)| (key.as_bytes(), row.len()))
     }
 
     /// Number of rows of a table.
@@ -353,14 +359,20 @@ impl State {
 
     /// Rows that share a key, in order of creation.
     pub fn sharing<R: Row>(&self, shared: &Shared) -> Vec<R> {
+        self.sharing_except(shared, &BTreeSet::new())
+    }
+
+    /// Like [`State::sharing`], without decoding the rows whose IDs are `skipped`.
+    pub(crate) fn sharing_except<R: Row>(&self, shared: &Shared, skipped: &BTreeSet<Id>) -> Vec<R> {
         let (first, last) = Place::shared(R::TABLE, shared);
-        let found = self.index.range(first..=last).filter_map(|(_, key)| self.row::<R>(key.as_bytes()));
+        let keys = self.index.range(first..=last).map(|(_, key)| key.as_bytes());
+        let keys = keys.filter(|key| Id::from_key(key).is_none_or(|id| !skipped.contains(&id)));
         let has_it = |row: &R| row.index().iter().any(|key| matches!(key, IndexKey::Shared(own, _) if own == shared));
-        found.filter(has_it).collect()
+        keys.filter_map(|key| self.row::<R>(key)).filter(has_it).collect()
     }
 
     /// IDs of the rows that probably share a key, without decoding them.
-    pub(crate) fn ids_sharing(&self, table: Table, shared: &Shared) -> impl Iterator<Item = Id> + '_ {
+    pub(crate) fn ids_sharing(&self, table: Table, shared: &Shared) -> impl Iterator<Item = Id> + use<'_> {
         let (first, last) = Place::shared(table, shared);
         self.index.range(first..=last).filter_map(|(_, key)| Id::from_key(key.as_bytes()))
     }
@@ -477,7 +489,7 @@ impl State {
 
     /// Updates the index entries of a row.
     fn set_index(&mut self, table: Table, key: &[u8], before: &[IndexKey], after: &[IndexKey]) {
-        for index in before.iter().filter(|index| !after.contains(index)) {
+        for index in difference(before, after) {
             let place = Place::of(table, index);
             if let IndexKey::Listed(_) = index {
                 let block = (place, Block::of(key));
@@ -489,7 +501,7 @@ impl State {
                 self.index.remove(&place);
             }
         }
-        for index in after.iter().filter(|index| !before.contains(index)) {
+        for index in difference(after, before) {
             let place = Place::of(table, index);
             if let IndexKey::Listed(_) = index {
                 *self.lists.entry((place, Block::of(key))).or_default() += 1;
@@ -498,6 +510,17 @@ impl State {
             }
         }
     }
+}
+
+/// The keys that `others` lacks. A list has a key for each of its members, and most changes concern few of them.
+fn difference<'a>(keys: &'a [IndexKey], others: &'a [IndexKey]) -> impl Iterator<Item = &'a IndexKey> {
+    /// Up to this many linear searches are faster than building a set.
+    const SEARCHES_MAX: usize = 8;
+    let start = keys.iter().zip(others).take_while(|(key, other)| key == other).count();
+    let end = keys[start..].iter().rev().zip(others.iter().rev()).take_while(|(key, other)| key == other).count();
+    let keys = &keys[start..keys.len() - end];
+    let set = (keys.len() > SEARCHES_MAX).then(|| BTreeSet::from_iter(others));
+    keys.iter().filter(move |key| !set.as_ref().map_or_else(|| others.contains(key), |set| set.contains(key)))
 }
 
 /// Encodes a row for storage.

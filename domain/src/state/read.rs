@@ -1,9 +1,13 @@
 //! Queries that several modules need.
 
+use std::collections::BTreeSet;
+
 use super::{IndexKey, Place, Shared, State, Table};
 use crate::Feature;
 use crate::id::Id;
-use crate::rows::{Broker, BrokerStanding, Connector, Device, Directory, DirectoryStanding, Group, Members, User};
+use crate::rows::{
+    Broker, BrokerStanding, Connector, Device, Directory, DirectoryStanding, Group, GroupHead, Members, Policy, User,
+};
 
 /// Why a name does not identify an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,23 +21,37 @@ pub enum Unnamed {
 impl State {
     /// The user with this `userName`, or `directory/userName`.
     pub fn user_named(&self, name: &str) -> Result<User, Unnamed> {
-        self.in_directories(name, |directory, name| self.find(IndexKey::scoped(directory, name)))
+        self.by_id(self.user_id_named(name)?).ok_or(Unnamed::Unknown)
+    }
+
+    /// Like [`State::user_named`], without decoding the row.
+    pub(crate) fn user_id_named(&self, name: &str) -> Result<Id, Unnamed> {
+        self.in_directories(Table::User, name)
     }
 
     /// The group with this `displayName`, or `directory/displayName`.
     pub fn group_named(&self, name: &str) -> Result<Group, Unnamed> {
-        self.in_directories(name, |directory, name| self.find(IndexKey::scoped(directory, name))).or_else(|error| {
+        self.by_id(self.group_id_named(name)?).ok_or(Unnamed::Unknown)
+    }
+
+    /// Like [`State::group_named`], without decoding the row.
+    pub fn group_id_named(&self, name: &str) -> Result<Id, Unnamed> {
+        self.in_directories(Table::Group, name).or_else(|error| {
             // `local/NAME` is any group that was created here.
-            self.find(IndexKey::name(self.without_local_prefix(name)))
+            self.find_id(Table::Group, &IndexKey::name(self.without_local_prefix(name)))
                 .filter(|_| self.supports(Feature::LocalGroups))
                 .ok_or(error)
         })
     }
 
+    /// The first fields of a group, without the members of a list.
+    pub fn group_head(&self, id: Id) -> Option<GroupHead> {
+        self.head(Table::Group, id, GroupHead::TAG_LAST)
+    }
+
     /// The users or groups that have exactly this name, in any directory or none.
     pub fn all_named(&self, table: Table, name: &str) -> Vec<Id> {
-        let directories = self.tables[Table::Directory as usize].keys().filter_map(|key| Id::from_key(key.as_bytes()));
-        directories
+        self.directory_ids()
             .chain([Id::default()])
             .filter_map(|directory| self.find_id(table, &IndexKey::scoped(directory, name)))
             .collect()
@@ -62,9 +80,26 @@ impl State {
 
     /// Groups that a user is in; numbers of deleted groups are skipped.
     pub fn groups_of<'a>(&'a self, user: &'a User) -> impl Iterator<Item = Group> + 'a {
+        self.group_ids_of(user).filter_map(|id| self.by_id(id))
+    }
+
+    /// Like [`State::groups_of`], without decoding the rows.
+    pub fn group_ids_of<'a>(&'a self, user: &'a User) -> impl Iterator<Item = Id> + 'a {
         let is_current =
             move |number: &&u32| !crate::end_date::has_passed(user.member_until_ms(**number), self.time_ms());
-        user.groups.iter().filter(is_current).filter_map(|number| self.find::<Group>(IndexKey::Number(*number)))
+        user.groups
+            .iter()
+            .filter(is_current)
+            .filter_map(|number| self.find_id(Table::Group, &IndexKey::Number(*number)))
+    }
+
+    /// The policies that probably name any of these objects, oldest first. Each is decoded once, however many it names.
+    pub(crate) fn policies_naming(&self, objects: impl IntoIterator<Item = Id>) -> impl Iterator<Item = Policy> {
+        let mut policies = BTreeSet::new();
+        for object in objects {
+            policies.extend(self.ids_sharing(Table::Policy, &Shared::Named(object)));
+        }
+        policies.into_iter().filter_map(|id| self.by_id(id))
     }
 
     /// Returns true if a user, device, workload or connector is held: the state was restored from an earlier one, and
@@ -86,6 +121,11 @@ impl State {
         let stored = self.stored(Table::Directory, self.index.get(&place)?.as_bytes())?;
         let standing = super::decoded::<DirectoryStanding>(stored);
         Some((standing.id?, standing.generation))
+    }
+
+    /// The IDs of all directories, oldest first.
+    pub(crate) fn directory_ids(&self) -> impl Iterator<Item = Id> {
+        self.tables[Table::Directory as usize].keys().filter_map(|key| Id::from_key(key.as_bytes()))
     }
 
     /// The name and kind of a directory.
@@ -116,20 +156,21 @@ impl State {
 
     /// Looks up a name in all directories. A name with the prefix of a directory is looked up only there, so that no
     /// name that another directory pushes can take its place.
-    fn in_directories<R>(&self, name: &str, find: impl Fn(Id, &str) -> Option<R>) -> Result<R, Unnamed> {
+    fn in_directories(&self, table: Table, name: &str) -> Result<Id, Unnamed> {
+        let find = |directory: Id, name: &str| self.find_id(table, &IndexKey::scoped(directory, name));
         if let Some((directory, rest)) = name.split_once('/')
-            && let Some(directory) = self.find::<Directory>(IndexKey::name(directory))
+            && let Some(directory) = self.find_id(Table::Directory, &IndexKey::name(directory))
         {
-            return find(directory.id(), rest).ok_or(Unnamed::Unknown);
+            return find(directory, rest).ok_or(Unnamed::Unknown);
         }
         // Groups that administrators define.
         if let Some(own) = find(Id::default(), name) {
             return Ok(own);
         }
-        let mut found: Vec<R> = self.rows::<Directory>().filter_map(|directory| find(directory.id(), name)).collect();
-        match found.len() {
-            0 => Err(Unnamed::Unknown),
-            1 => Ok(found.remove(0)),
+        let mut found = self.directory_ids().filter_map(|directory| find(directory, name));
+        match (found.next(), found.next()) {
+            (None, _) => Err(Unnamed::Unknown),
+            (Some(only), None) => Ok(only),
             _ => Err(Unnamed::Ambiguous),
         }
     }

@@ -196,11 +196,12 @@ pub enum IndexKey {
 /// A key that several rows of a table can share.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Shared {
-    /// `externalId` of a user, within a directory.
+    /// `externalId` of a user or group, within a directory.
     External(Id, String),
-    /// Owner of a device, group of a connector, or user and device of a login.
+    /// Owner of a device, group of a connector or delegation, target of an enrolment secret, or user and device of a
+    /// login.
     Owner(Id),
-    /// A user, group, workload or segment that a policy refers to.
+    /// An object that a policy, delegation, web application or portal token refers to.
     Named(Id),
     /// Kind and name, ignoring case, of an object that a policy waits for.
     Awaited(String, String),

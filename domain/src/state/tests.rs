@@ -456,3 +456,16 @@ fn a_state_loaded_from_the_written_rows_equals_the_original_and_makes_the_same_d
     // `Apply` is there twice, and the first command of a cluster comes on top.
     assert_eq!(done.borrow().len(), usize::from(KINDS), "some commands of each kind were applied: {:?}", done.borrow());
 }
+
+proptest! {
+    #[test]
+    fn the_difference_of_index_keys_is_that_of_a_linear_search(
+        parts in proptest::array::uniform4(proptest::collection::vec(0..40u32, 0..20)),
+    ) {
+        let [start, one, other, end] = parts;
+        let keys = |middle: &[u32]| Vec::from_iter([&start, middle, &end].concat().into_iter().map(IndexKey::Number));
+        let (one, other) = (keys(&one), keys(&other));
+        let expected = Vec::from_iter(one.iter().filter(|key| !other.contains(key)));
+        prop_assert_eq!(Vec::from_iter(difference(&one, &other)), expected);
+    }
+}

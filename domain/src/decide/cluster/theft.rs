@@ -4,6 +4,8 @@
 //! a key from before. Certificates recorded since the theft lose their rows, so their holders return as after a restore:
 //! with a chain of renewals from an older key, or through an administrator.
 
+use std::collections::BTreeSet;
+
 use super::{ca, epoch, secret};
 use crate::command::{EmergencyRotation, RecoverFromTheft, Subject, Suspects};
 use crate::decide::machines::{ephemeral, join_rule};
@@ -39,7 +41,8 @@ pub(crate) fn recover(draft: &mut Draft, recovery: &RecoverFromTheft) -> Result<
         return Err(Rejected::new(RejectedCode::Conflict, message));
     }
     replace_keys(draft, rotation)?;
-    delete_rows(draft, |row: &Certificate| suspects.has_certificate(row));
+    let listed = BTreeSet::from_iter(&suspects.certificates);
+    delete_rows(draft, |row: &Certificate| suspects.is_suspect(row, listed.contains(&row.serial)));
     // The thief may have a copy of this broker's disk. Its old key is needed only to stay connected to other brokers.
     if is_alone {
         delete_rows(draft, |row: &Certificate| row.subject.contains("/broker/"));

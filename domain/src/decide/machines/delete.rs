@@ -13,7 +13,7 @@ use crate::enrolled::Enrolled;
 use crate::event::{Deleted, Event};
 use crate::id::Id;
 use crate::permission::Permission;
-use crate::policy::{admits, excludes};
+use crate::policy::Effects;
 use crate::rows::{Connector, EnrolKey, Login, Placement, Policy};
 use crate::state::{IndexKey, Shared, State};
 
@@ -74,7 +74,8 @@ fn check_has_no_addresses(state: &State, name: &str) -> Result<(), Rejected> {
 fn check_policies(state: &State, id: Id, name: &str) -> Result<(), Rejected> {
     for policy in state.sharing::<Policy>(&Shared::Named(id)) {
         let mut places = (0..policy.references.len()).filter(|at| policy.references[*at].id == Some(id));
-        if places.any(|at| !excludes(&policy.template, at) && !admits(&policy.template, at)) {
+        let effects = Effects::of(&policy.template);
+        if places.any(|at| !effects.excludes(at) && !effects.admits(at)) {
             return Err(in_use(format!(
                 "policy `{}` may both allow and deny workload `{name}`: remove the workload from it first",
                 policy.name

@@ -66,8 +66,8 @@ pub(crate) fn revoke_token(draft: &mut Draft, id: Id) -> Result<(), Rejected> {
         let has_expired = other.expires_ms != 0 && other.expires_ms <= draft.now_ms();
         other.role() == AdminRole::Owner && !other.revoked && !has_expired && other.id() != id
     };
-    let is_last = !draft.state.rows::<Token>().any(|other| is_other_owner(&other));
-    if token.role() == AdminRole::Owner && !token.revoked && is_last {
+    let is_last = || !draft.state.rows::<Token>().any(|other| is_other_owner(&other));
+    if token.role() == AdminRole::Owner && !token.revoked && is_last() {
         return Err(Rejected::new(RejectedCode::Conflict, "the last owner cannot be revoked"));
     }
     token.revoked = true;

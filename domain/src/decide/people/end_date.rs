@@ -4,7 +4,7 @@
 //!
 //! **Invariant:** no directory sets, extends or removes an end date.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::local::conflict;
 use super::{bar, leaver, local_group, user_list};
@@ -124,14 +124,16 @@ pub(crate) fn members_change(draft: &mut Draft, group: &Group, added: &mut Vec<u
     if !group.directory.and_then(|id| draft.state.directory_label(id)).is_some_and(|it| it.is_local) {
         return;
     }
+    let mut expired = BTreeSet::new();
     for number in [added.as_slice(), removed].concat() {
         let Some(user) = draft.state.find::<User>(IndexKey::Number(number)) else { continue };
         if draft.actor.kind != ActorKind::Directory {
             put_membership(draft, user, group, 0);
         } else if has_passed(user.member_until_ms(group.number), draft.now_ms()) {
-            added.retain(|other| *other != number);
+            expired.insert(number);
         }
     }
+    added.retain(|number| !expired.contains(number));
 }
 
 /// After a restore: of the restored date and the later ones, keeps the one that allows least.
@@ -168,13 +170,18 @@ pub(crate) fn restore(draft: &mut Draft, dates: &[Saved]) {
 /// After cluster time was taken back: end dates are calendar dates, so what has expired too early returns. Credentials stay void.
 pub(crate) fn rewind(draft: &mut Draft, from_ms: u64) {
     let early = draft.now_ms() + 1..=from_ms;
+    // For each group that was read: whether it is local, and the users that it lists.
+    let mut groups: BTreeMap<Id, (bool, BTreeSet<Option<Id>>)> = BTreeMap::new();
     for user in Vec::from_iter(draft.state.rows::<User>().filter(|it| it.expired || !it.membership_ends.is_empty())) {
         if user.expired && early.contains(&user.expires_ms) {
             draft.emit(Event::UserPut(User { expired: false, ..user.clone() }));
         }
         for end in user.membership_ends.iter().filter(|end| early.contains(&end.expires_ms)) {
-            let belongs = |group: Group| group.is_local || group.users.iter().any(|listed| listed.id == user.id);
-            if !user.groups.contains(&end.number) && draft.state.by_id(end.group).is_some_and(belongs) {
+            let (is_local, listed) = groups.entry(end.group).or_insert_with(|| {
+                let group = draft.state.by_id::<Group>(end.group).unwrap_or_default();
+                (group.is_local, group.users.iter().map(|listed| listed.id).collect())
+            });
+            if !user.groups.contains(&end.number) && (*is_local || listed.contains(&user.id)) {
                 let change = MembersChanged { group: Some(end.group), added: vec![user.number], removed: Vec::new() };
                 draft.emit(Event::MembersChanged(change));
             }
@@ -192,8 +199,8 @@ pub(crate) fn rewind(draft: &mut Draft, from_ms: u64) {
 fn may_grant(state: &crate::State, group: &Group) -> bool {
     state.grants_by_attribute(group)
         || state.rows::<Policy>().filter(|policy| !policy.expired).any(|policy| {
-            let mut references = policy.references.iter().enumerate();
-            references.any(|(at, it)| it.id == group.id && !crate::policy::excludes(&policy.template, at))
+            let effects = crate::policy::Effects::of(&policy.template);
+            policy.references.iter().enumerate().any(|(at, it)| it.id == group.id && !effects.excludes(at))
         })
 }
 

@@ -8,7 +8,7 @@ use super::{group, login, sign_out, user};
 use crate::command::{ChangeGroup, ConfirmedLogin, GithubMember, GithubOrganisation, GroupFields, UserFields};
 use crate::decide::{Draft, invalid, not_found};
 use crate::rows::{Directory, Group, Login, User};
-use crate::state::IndexKey;
+use crate::state::{IndexKey, Shared};
 use crate::{Event, Id, Rejected, RejectedCode, State, spec};
 
 /// Checks new sign-in settings of any kind against the directory as it is.
@@ -152,7 +152,8 @@ fn join(draft: &mut Draft, directory: Id, user: Id, external_id: String, slug: &
     if let Some(other) = named.take_if(|other| other.external_id != external_id) {
         group::change_in(draft, directory, &rename(&other, former_name(slug, &other.external_id)))?;
     }
-    let known = named.or_else(|| draft.state.rows_of::<Group>(directory, 0).find(|row| row.external_id == external_id));
+    let known =
+        named.or_else(|| draft.state.sharing(&Shared::External(directory, external_id.clone())).into_iter().next());
     if let Some(known) = known {
         return group::change_in(draft, directory, &ChangeGroup { add: vec![user], ..rename(&known, slug.to_owned()) });
     }

@@ -36,9 +36,10 @@ fn add_all(draft: &mut Draft, directory: &Directory, new: &[AddUser]) -> Result<
         users.push(user);
     }
     let mut members: BTreeMap<&str, Vec<&User>> = BTreeMap::new();
+    let mut examined = reference::Examined::default();
     for (user, add) in users.iter().zip(new) {
         // Only now, so that a group or policy that waits for many of these names binds them in one write.
-        reference::appeared(draft, "User", directory.id, &user.user_name);
+        reference::appeared_among(draft, &mut examined, "User", directory.id, &user.user_name);
         add.groups.iter().for_each(|group| members.entry(group).or_default().push(user));
     }
     at_most(members.len(), INVITED_GROUPS_MAX, "groups")?;

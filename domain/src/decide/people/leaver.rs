@@ -80,7 +80,7 @@ pub(crate) fn check_has_owner(state: &State) -> Result<(), Rejected> {
 pub(crate) fn has_role(state: &State, user: Id) -> bool {
     state.by_id::<User>(user).is_some_and(|user| {
         state.roles_of(&user).any(|role| role != AdminRole::Unspecified)
-            || state.groups_of(&user).any(|group| group.disabled && state.is_lead_group(&group))
+            || state.group_ids_of(&user).any(|group| state.is_lead(group))
     })
 }
 
@@ -132,10 +132,9 @@ fn gives_role(state: &State, envelope: &Envelope) -> bool {
         Some(Event::GroupPut(group)) => {
             group.role() != AdminRole::Unspecified && group.role != decoded::<Group>(before).role
         }
-        Some(Event::MembersChanged(change)) if !change.added.is_empty() => change
-            .group
-            .and_then(|id| state.by_id::<Group>(id))
-            .is_some_and(|group| group.role() != AdminRole::Unspecified || state.is_lead_group(&group)),
+        Some(Event::MembersChanged(change)) if !change.added.is_empty() => {
+            change.group.is_some_and(|id| state.is_privileged_group(id))
+        }
         Some(Event::UserPut(user)) if extends_role(state, &decoded(before), user) => true,
         Some(Event::UserPut(user)) if user.is_enabled() => {
             // With another name or ID, somebody else signs in as this user.
@@ -150,11 +149,13 @@ fn gives_role(state: &State, envelope: &Envelope) -> bool {
 
 /// Returns true if a user stays longer in a group of administrators or leads.
 fn extends_role(state: &State, old: &User, new: &User) -> bool {
-    let extended = old.membership_ends.iter().filter(|end| is_later(new.member_until_ms(end.number), end.expires_ms));
-    extended.filter_map(|end| state.by_id::<Group>(end.group)).any(|group| {
+    let mut extended =
+        old.membership_ends.iter().filter(|end| is_later(new.member_until_ms(end.number), end.expires_ms));
+    extended.any(|end| {
+        let Some(group) = state.group_head(end.group) else { return false };
         // Leaving a group drops the date too.
         let stays = state.by_id::<User>(new.id()).is_some_and(|user| user.groups.contains(&group.number));
-        stays && (group.role() != AdminRole::Unspecified || state.is_lead_group(&group))
+        stays && state.is_privileged_group(end.group)
     })
 }
 

@@ -202,6 +202,6 @@ impl State {
 
     /// The local directory, once it has had a user.
     pub fn local_directory(&self) -> Option<Directory> {
-        self.rows::<Directory>().find(|directory| directory.is_local)
+        self.by_id(self.directory_ids().find(|id| self.directory_label(*id).is_some_and(|it| it.is_local))?)
     }
 }

@@ -15,8 +15,8 @@ use crate::decide::{Draft, check_name, invalid, not_found};
 use crate::end_date::{has_passed, is_later};
 use crate::limits::{GROUP_CHANGES_MAX, LISTED_USERS_MAX};
 use crate::rows::{AdminRole, Group, Reference, User};
-use crate::state::{IndexKey, Unnamed};
-use crate::{Event, Feature, Rejected, RejectedCode, State, spec};
+use crate::state::{IndexKey, Table, Unnamed};
+use crate::{Event, Feature, Id, Rejected, RejectedCode, State, spec};
 
 /// Adds a user to groups, which are created if they are missing, and removes the user from others.
 pub(crate) fn regroup(draft: &mut Draft, user: &User, changes: &GroupChanges) -> Result<(), Rejected> {
@@ -68,7 +68,7 @@ pub(crate) fn put(draft: &mut Draft, old: Group, new: &spec::Group) -> Result<()
     let directory = local::directory(draft).id();
     let local_user =
         |name: &String| draft.state.user_named(name).ok().filter(|user| user.directory == old.directory)?.id;
-    let Some(ids) = new.users.iter().map(local_user).collect::<Option<Vec<crate::Id>>>() else {
+    let Some(ids) = new.users.iter().map(local_user).collect::<Option<Vec<Id>>>() else {
         let name = into_list(draft, old)?.display_name;
         return user_list::put(draft, &spec::Group { name, ..new.clone() }, None);
     };
@@ -117,7 +117,8 @@ pub(crate) fn into_local(draft: &mut Draft, list: Group) -> Result<Group, Reject
         return Err(only_local_users(&list, &format!("`{}` is not a local user", other.name)));
     }
     let dated = draft.state.rows::<User>().filter(|user| user.member_until_ms(list.number) != 0).map(|user| user.id());
-    let removed = Vec::from_iter(dated.filter(|id| list.users.iter().all(|listed| listed.id != Some(*id))));
+    let members = BTreeSet::from_iter(list.users.iter().filter_map(|listed| listed.id));
+    let removed = Vec::from_iter(dated.filter(|id| !members.contains(id)));
     super::end_date::forget_members(draft, &list, &removed);
     let group = Group { directory, is_local: true, users: Vec::new(), ..list };
     draft.emit(Event::GroupPut(group.clone()));
@@ -238,10 +239,15 @@ fn only_local_users(group: &Group, detail: &str) -> Rejected {
 impl State {
     /// The groups that a name means when a user's groups are changed: two if it is the bare name of twins.
     pub fn editable_groups(&self, written: &str) -> Vec<Group> {
+        self.editable_group_ids(written).into_iter().filter_map(|id| self.by_id(id)).collect()
+    }
+
+    /// Like [`State::editable_groups`], without decoding the rows.
+    pub fn editable_group_ids(&self, written: &str) -> Vec<Id> {
         let name = self.without_local_prefix(written);
-        let local = self.local_directory().and_then(|local| self.find::<Group>(IndexKey::scoped(local.id(), name)));
+        let local = self.local_directory().and_then(|it| self.find_id(Table::Group, &IndexKey::scoped(it.id(), name)));
         let list = self
-            .find(IndexKey::name(name))
+            .find_id(Table::Group, &IndexKey::name(name))
             .filter(|_| self.supports(Feature::LocalGroups) && (name == written || local.is_none()));
         local.into_iter().chain(list).collect()
     }

@@ -120,8 +120,8 @@ pub(crate) fn revoke(draft: &mut Draft, revoke: &RevokePortalToken) -> Result<()
 /// of the configuration has every session judged again.
 pub(crate) fn shorten(draft: &mut Draft, application: Id, life_s: u32) {
     let end_ms = |token: &PortalToken| token.created_ms + u64::from(life_s) * 1_000;
-    let is_longer = |token: &PortalToken| token.application == application && end_ms(token) < token.expires_ms;
-    for token in draft.state.rows().filter(is_longer).collect::<Vec<_>>() {
+    let is_longer = |token: &PortalToken| end_ms(token) < token.expires_ms;
+    for token in draft.state.sharing(&Shared::Named(application)).into_iter().filter(is_longer) {
         let expires_ms = if life_s == 0 { 0 } else { end_ms(&token) };
         draft.put_quiet(&PortalToken { expires_ms, ..token });
     }

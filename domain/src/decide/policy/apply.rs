@@ -459,7 +459,7 @@ fn owners(state: &State, segment: &str, names: &[String]) -> Result<Vec<Referenc
             let name = &written.name;
             invalid(format!("segment `{segment}`: several directories have group `{name}`: write `directory/{name}`"))
         })?;
-        let group = owner.id.and_then(|id| state.by_id::<rows::Group>(id));
+        let group = owner.id.and_then(|id| state.group_head(id));
         let directory = group.map(|group| group.directory.unwrap_or_default()).or(owner.directory);
         Ok(Reference { directory, ..owner })
     };

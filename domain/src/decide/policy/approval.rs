@@ -187,9 +187,14 @@ impl State {
 
     /// The group whose members own a segment, if it exists.
     pub fn owner(&self, owner: &Reference) -> Option<Group> {
-        let there = owner.id.and_then(|id| self.by_id::<Group>(id));
+        self.by_id(self.owner_id(owner)?)
+    }
+
+    /// Like [`State::owner`], without decoding the row.
+    pub(crate) fn owner_id(&self, owner: &Reference) -> Option<Id> {
+        let exists = |id: &Id| self.stored(Table::Group, &id.key()).is_some();
         // Directories change a group by deleting it and pushing it again.
-        there.or_else(|| self.by_id(reference::found(self, owner, || false)?))
+        owner.id.filter(exists).or_else(|| reference::found(self, owner, || false).filter(exists))
     }
 
     /// Approvals that let a user reach segments.

@@ -11,7 +11,7 @@ use crate::decide::people::local::conflict;
 use crate::decide::{Draft, invalid};
 use crate::rows::{AdminRole, DISABLED, Group, Segment};
 use crate::spec::{Key, Kind};
-use crate::state::{Shared, Table};
+use crate::state::{IndexKey, Shared, Table};
 use crate::{Event, Id, Rejected, State};
 
 /// Rejects a file from before a disabled object was renamed: it would create an enabled copy.
@@ -109,7 +109,16 @@ impl State {
     /// Returns true for a group or application that is disabled.
     pub fn is_disabled(&self, key: &Key) -> bool {
         let table = if key.kind == Kind::Group { Table::Group } else { Table::Segment };
-        self.id_of(key).is_some_and(|id| self.disabled_in(table).contains(&id))
+        self.id_of(key).is_some_and(|id| self.is_listed_as_disabled(table, id))
+    }
+
+    /// Decodes the group only if the index lists it as disabled.
+    pub(crate) fn is_disabled_group(&self, id: Id) -> bool {
+        self.is_listed_as_disabled(Table::Group, id) && self.by_id::<Group>(id).is_some_and(|group| group.disabled)
+    }
+
+    fn is_listed_as_disabled(&self, table: Table, id: Id) -> bool {
+        self.find_id(table, &IndexKey::Shared(Shared::awaited(DISABLED, ""), id)) == Some(id)
     }
 
     /// The disabled groups or applications, found without decoding a row.

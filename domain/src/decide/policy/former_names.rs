@@ -2,10 +2,13 @@
 //!
 //! **Invariant:** a former name never takes its object out of a stored deny rule or a receiver's filter.
 
-use super::rename::{is_same, name_of};
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::rename::name_of;
 use crate::command::CompiledPolicy;
 use crate::decide::people::local::conflict;
-use crate::policy::{admits, name_now, resolve};
+use crate::policy::{Effects, name_now, resolve};
 use crate::rows::{Group, Receiver, Reference, Segment, SegmentGroup};
 use crate::spec::{Key, Kind, Object};
 use crate::state::IndexKey;
@@ -48,35 +51,44 @@ pub(crate) fn match_denied<'a>(
     state: &State,
     known: &'a [Reference],
     compiled: &CompiledPolicy,
+    effects: &Effects,
     matched: &mut [Option<&'a Reference>],
 ) {
+    let mut taken = BTreeSet::from_iter(matched.iter().flatten().map(|it| it.id));
+    let unmatched = Vec::from_iter(known.iter().filter(|it| !taken.contains(&it.id)));
+    let by_former_name = LazyCell::new(|| {
+        let mut found: BTreeMap<_, Vec<&'a Reference>> = BTreeMap::new();
+        for reference in unmatched.iter().copied() {
+            for name in of(state, reference) {
+                found.entry((reference.kind.clone(), IndexKey::name(&name))).or_default().push(reference);
+            }
+        }
+        found
+    });
     for (at, written) in compiled.references.iter().enumerate() {
-        let had_name = |it: &&Reference| {
-            it.kind == written.kind
-                && of(state, it).iter().any(|name| is_same(name, state.without_local_prefix(&written.name)))
-                && !matched.iter().flatten().any(|other| other.id == it.id)
-                && !admits(&compiled.template, at)
-        };
-        let found = matched[at].or_else(|| known.iter().find(had_name));
-        matched[at] = found;
+        if matched[at].is_some() || unmatched.is_empty() || effects.admits(at) {
+            continue;
+        }
+        let key = (written.kind.clone(), IndexKey::name(state.without_local_prefix(&written.name)));
+        matched[at] = by_former_name.get(&key).into_iter().flatten().copied().find(|it| taken.insert(it.id));
     }
 }
 
-/// Returns true if the name at this place in a policy goes on meaning an object that was renamed since.
+/// Returns true if a name in a policy goes on meaning an object that was renamed since. `admits` is true if the name
+/// can only grant access.
 ///
 /// **Errors** if a deny would move to another application or application group. One of a group covers both.
 pub(crate) fn still_means(
     state: &State,
     policy: &str,
-    compiled: &CompiledPolicy,
-    at: usize,
+    written: &str,
+    admits: bool,
     renamed: &Reference,
 ) -> Result<bool, Rejected> {
-    let written = &compiled.references[at].name;
     match resolve(state, &renamed.kind, written) {
         _ if renamed.kind == "Group" => Ok(false),
         Err(_) => Ok(true),
-        Ok(_) if admits(&compiled.template, at) => Ok(false),
+        Ok(_) if admits => Ok(false),
         Ok(_) => {
             let current = name_now(state, renamed);
             Err(conflict(format!(
@@ -89,15 +101,18 @@ pub(crate) fn still_means(
 
 /// Adds the stored names that the listed applications were given later.
 fn keep_later_names(state: &State, stored: &[String], listed: &mut Vec<String>) {
-    let has = |names: &[String], name: &str| names.iter().any(|it| is_same(it, name));
-    let mut later = Vec::new();
-    for mut segment in state.rows::<Segment>().filter(|row| !row.former_names.is_empty() && !has(listed, &row.name)) {
-        if let Some(at) = segment.former_names.iter().position(|name| has(listed, name)) {
-            later.extend(segment.former_names.drain(..at));
-            later.push(segment.name);
+    let names = BTreeSet::from_iter(listed.iter().map(|name| IndexKey::name(name)));
+    let is_listed = |name: &String| names.contains(&IndexKey::name(name));
+    if stored.iter().all(is_listed) {
+        return;
+    }
+    let mut later = BTreeSet::new();
+    for segment in state.rows::<Segment>().filter(|row| !row.former_names.is_empty() && !is_listed(&row.name)) {
+        if let Some(at) = segment.former_names.iter().position(is_listed) {
+            later.extend(segment.former_names[..at].iter().chain([&segment.name]).map(|name| IndexKey::name(name)));
         }
     }
-    listed.extend(stored.iter().filter(|name| has(&later, name)).cloned());
+    listed.extend(stored.iter().filter(|name| later.contains(&IndexKey::name(name))).cloned());
 }
 
 fn of(state: &State, reference: &Reference) -> Vec<String> {

@@ -9,6 +9,7 @@ pub(super) mod former_names;
 #[cfg(test)]
 mod lifecycle_tests;
 pub(super) mod managed;
+mod mentions;
 #[cfg(test)]
 mod namesake_tests;
 pub(super) mod namesakes;

@@ -3,15 +3,18 @@
 //! **Invariant:** a name that takes access away covers every user or group that has had this name since the policy named it,
 //! and every namesake of the one that it is bound to. Renaming lifts nothing. A qualified name stays within its directory.
 
-use crate::policy::{admits, resolve};
+use std::collections::BTreeSet;
+
+use crate::policy::{Effects, resolve};
 use crate::rows::{Directory, Group, Policy, Reference, User};
 use crate::state::{IndexKey, Shared, Table};
 use crate::{Id, State};
 
 /// Marks the names in a policy that can take access away, and finds their namesakes.
 pub(crate) fn begin(state: &State, policy: &mut Policy) {
+    let effects = Effects::of(&policy.template);
     for (at, reference) in policy.references.iter_mut().enumerate() {
-        reference.denies = table_of(&reference.kind).is_some() && !admits(&policy.template, at);
+        reference.denies = table_of(&reference.kind).is_some() && !effects.admits(at);
         if !reference.denies {
             reference.namesakes.clear();
         }
@@ -38,7 +41,7 @@ pub(crate) fn update(state: &State, policy: &mut Policy) -> bool {
             namesakes.extend(named_in_source(state, &reference.name));
         }
         if !reference.name.contains('/') {
-            let group = reference.id.and_then(|id| state.by_id::<Group>(id)).map(|group| group.display_name);
+            let group = reference.id.and_then(|id| state.group_head(id)).map(|group| group.display_name);
             let name = group.or_else(|| Some(state.by_id::<User>(reference.id?)?.user_name));
             namesakes.extend(state.all_named(table, name.as_deref().unwrap_or(reference.awaited())));
         }
@@ -51,11 +54,14 @@ pub(crate) fn update(state: &State, policy: &mut Policy) -> bool {
     is_changed
 }
 
-/// The policies that deny somebody who has this name now, whatever name they have written.
-pub(crate) fn denying(state: &State, kind: &str, name: &str) -> Vec<Policy> {
+/// The policies that deny somebody who has this name now, whatever name they have written. Leaves out those that are
+/// `skipped`, and adds the others that it has read to them.
+pub(crate) fn denying(state: &State, kind: &str, name: &str, skipped: &mut BTreeSet<Id>) -> Vec<Policy> {
     let ids = table_of(kind).into_iter().flat_map(|table| state.all_named(table, name));
-    let policies = ids.flat_map(|id| state.sharing::<Policy>(&Shared::Named(id)));
-    policies.filter(|policy| policy.references.iter().any(|reference| reference.denies)).collect()
+    let mut policies = Vec::from_iter(ids.flat_map(|id| state.sharing_except::<Policy>(&Shared::Named(id), skipped)));
+    skipped.extend(policies.iter().map(Policy::id));
+    policies.retain(|policy| policy.references.iter().any(|reference| reference.denies));
+    policies
 }
 
 /// The groups that have this name, bare or qualified, in their source, but were given another to tell them apart.

@@ -4,6 +4,7 @@
 //! **Invariant:** a withdrawn segment that a policy or web application names stays as a row without hosts, so that both
 //! apply again when it returns.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::revision;
@@ -15,7 +16,7 @@ use crate::event::{Deleted, Event};
 use crate::id::Id;
 use crate::limits::{Limit, NAME_CHARS_MAX, PUBLISHED_MAX};
 use crate::name::{Host, is_in_zone};
-use crate::policy::admits;
+use crate::policy::Effects;
 use crate::rows::{JoinRule, Policy, PortRange, Segment, Transport, WebApplication};
 use crate::spec::Object;
 use crate::state::{IndexKey, Shared, State, Table};
@@ -41,7 +42,7 @@ impl State {
     /// The segments that a rule has published and not withdrawn.
     pub fn published_by(&self, rule: &JoinRule) -> Vec<Segment> {
         let is_own = |row: &Segment| row.published_by.eq_ignore_ascii_case(&rule.spec.name) && !row.is_withdrawn();
-        self.rows().filter(is_own).collect()
+        self.sharing(&Segment::of_publisher(&rule.spec.name)).into_iter().filter(is_own).collect()
     }
 
     /// What would change if exactly these services were published.
@@ -127,7 +128,7 @@ pub(crate) fn publish(draft: &mut Draft, publish: &Publish) -> Result<(), Reject
     if publication.is_in_force() {
         return Ok(());
     }
-    publication.withdrawn.into_iter().for_each(|row| withdraw(draft, row));
+    withdraw(draft, publication.withdrawn);
     for row in publication.puts {
         let id = draft.state.find::<Segment>(IndexKey::name(&row.name)).map_or(draft.next_id(), |old| old.id());
         draft.emit(Event::SegmentPut(Segment { id: Some(id), ..row }));
@@ -139,12 +140,14 @@ pub(crate) fn publish(draft: &mut Draft, publish: &Publish) -> Result<(), Reject
 /// Brings the segments of a rule in line after it was changed or deleted.
 pub(crate) fn follow(draft: &mut Draft, old: &JoinRule, new: Option<&JoinRule>) {
     let domain = |rule: &JoinRule| rule.spec.publish.as_ref().map(|publish| publish.domain.clone());
-    let new = new.filter(|new| domain(new) == domain(old) && new.target == old.target);
-    for row in draft.state.published_by(old) {
-        match new.map(|new| Segment { id: row.id, ..segment(new, row.name.clone(), row.ports.clone()) }) {
-            Some(same) if same == row => {}
-            Some(changed) => draft.emit(Event::SegmentPut(changed)),
-            None => withdraw(draft, row),
+    let rows = draft.state.published_by(old);
+    let Some(new) = new.filter(|new| domain(new) == domain(old) && new.target == old.target) else {
+        return withdraw(draft, rows);
+    };
+    for row in rows {
+        let changed = Segment { id: row.id, ..segment(new, row.name.clone(), row.ports.clone()) };
+        if changed != row {
+            draft.emit(Event::SegmentPut(changed));
         }
     }
 }
@@ -153,14 +156,13 @@ pub(crate) fn follow(draft: &mut Draft, old: &JoinRule, new: Option<&JoinRule>) 
 pub(crate) fn displace(draft: &mut Draft) -> Result<(), Rejected> {
     // Afterwards, nothing would show that a wildcard has taken a name out of a denied segment group.
     check_denies(draft.state)?;
+    let taken = OnceCell::new();
     for rule in Vec::from_iter(draft.state.rows::<JoinRule>()) {
         let Some(publishing) = &rule.spec.publish else { continue };
-        let taken = taken_names(draft.state);
-        for row in draft.state.published_by(&rule) {
-            if check_host(&row.name, &publishing.domain, &taken).is_err() {
-                withdraw(draft, row);
-            }
-        }
+        let taken = taken.get_or_init(|| taken_names(draft.state));
+        let mut rows = draft.state.published_by(&rule);
+        rows.retain(|row| check_host(&row.name, &publishing.domain, taken).is_err());
+        withdraw(draft, rows);
     }
     Ok(())
 }
@@ -172,35 +174,43 @@ pub(crate) fn hand_back(draft: &mut Draft, then: &Object) {
         && let Some(row) =
             draft.state.find::<Segment>(IndexKey::name(&then.name)).filter(|row| row.published_by.is_empty())
     {
-        withdraw(draft, Segment { published_by: then.published_by.clone(), ..row });
+        withdraw(draft, vec![Segment { published_by: then.published_by.clone(), ..row }]);
     }
 }
 
-fn withdraw(draft: &mut Draft, row: Segment) {
-    let Segment { id, name, published_by, .. } = row;
-    draft.emit(match is_named(draft.state, id.unwrap_or_default()) {
-        true => Event::SegmentPut(Segment { id, name, published_by, ..Segment::default() }),
-        false => Event::Deleted(Deleted { table: Table::Segment as u32, id, name }),
-    });
+fn withdraw(draft: &mut Draft, rows: Vec<Segment>) {
+    let used = used_among(draft.state, &Vec::from_iter(rows.iter().map(Segment::id)), |_| true);
+    for Segment { id, name, published_by, .. } in rows {
+        draft.emit(match used.contains(&id.unwrap_or_default()) {
+            true => Event::SegmentPut(Segment { id, name, published_by, ..Segment::default() }),
+            false => Event::Deleted(Deleted { table: Table::Segment as u32, id, name }),
+        });
+    }
 }
 
 /// Deletes the withdrawn segments that nothing names any more.
 pub(crate) fn tidy(draft: &mut Draft) {
-    let is_unused = |row: &Segment| row.is_withdrawn() && !is_named(draft.state, row.id());
-    for row in draft.state.rows().filter(is_unused).collect::<Vec<_>>() {
-        withdraw(draft, row);
-    }
+    let mut rows = Vec::from_iter(draft.state.rows().filter(Segment::is_withdrawn));
+    let used = used_among(draft.state, &Vec::from_iter(rows.iter().map(Segment::id)), |_| true);
+    rows.retain(|row| !used.contains(&row.id()));
+    withdraw(draft, rows);
 }
 
-fn is_named(state: &State, segment: Id) -> bool {
-    !state.sharing::<Policy>(&Shared::Named(segment)).is_empty()
-        || state.rows::<WebApplication>().any(|application| application.segment == segment)
+/// Of some segments, those that a web application or one of the selected policies names.
+pub(super) fn used_among(state: &State, segments: &[Id], is_selected: fn(&Policy) -> bool) -> BTreeSet<Id> {
+    let policies = state.policies_naming(segments.iter().copied()).filter(is_selected);
+    let named = BTreeSet::from_iter(policies.flat_map(Policy::into_named));
+    let is_used = |id: &Id| named.contains(id) || !state.sharing::<WebApplication>(&Shared::Named(*id)).is_empty();
+    segments.iter().copied().filter(is_used).collect()
 }
 
 /// After all changes: no publisher can lift a deny by withdrawing a segment.
 pub(crate) fn check_denies(state: &State) -> Result<(), Rejected> {
-    for segment in state.rows::<Segment>().filter(|row| !row.published_by.is_empty()) {
-        if let Some(policy) = denying(state, segment.id()) {
+    let published = Vec::from_iter(state.rows::<Segment>().filter(|row| !row.published_by.is_empty()));
+    let groups = state.rows::<JoinRule>().flat_map(|rule| rule.segment_groups);
+    let denying = denying(state, published.iter().map(Segment::id).chain(groups));
+    for segment in published {
+        if let Some(policy) = denying.get(&segment.id()) {
             return Err(invalid(format!(
                 "policy `{policy}` denies the published application `{}`, which its publisher can withdraw: add a \
                  `kind: Segment` with that name and host in the same change to replace it{}",
@@ -215,7 +225,7 @@ pub(crate) fn check_denies(state: &State) -> Result<(), Rejected> {
     }
     for rule in state.rows::<JoinRule>() {
         let Some(publishing) = &rule.spec.publish else { continue };
-        let Some(policy) = rule.segment_groups.iter().find_map(|group| denying(state, *group)) else { continue };
+        let Some(policy) = rule.segment_groups.iter().find_map(|group| denying.get(group)) else { continue };
         // The host of a withdrawn segment falls to such a wildcard, which the deny does not concern.
         let names = state.published_by(&rule).into_iter().map(|row| row.name);
         let names: Vec<String> = names.chain([publishing.domain.clone()]).collect();
@@ -234,13 +244,17 @@ pub(crate) fn check_denies(state: &State) -> Result<(), Rejected> {
     Ok(())
 }
 
-/// The name of a policy that can take access away by naming an object.
-fn denying(state: &State, id: Id) -> Option<String> {
-    let denies = |policy: &Policy| {
-        let mut places = (0..policy.references.len()).filter(|at| policy.references[*at].id == Some(id));
-        places.any(|at| !admits(&policy.template, at))
-    };
-    state.sharing::<Policy>(&Shared::Named(id)).into_iter().find(denies).map(|policy| policy.name)
+/// For each of some objects, the name of the oldest policy that can take access away by naming it.
+fn denying(state: &State, objects: impl Iterator<Item = Id>) -> BTreeMap<Id, String> {
+    let mut found = BTreeMap::new();
+    for policy in state.policies_naming(objects) {
+        let effects = Effects::of(&policy.template);
+        let denied = policy.references.iter().enumerate().filter(|(at, _)| !effects.admits(*at));
+        for id in denied.filter_map(|(_, reference)| reference.id) {
+            found.entry(id).or_insert_with(|| policy.name.clone());
+        }
+    }
+    found
 }
 
 /// Rejects an administrator's change to a segment that is published.

@@ -13,7 +13,7 @@ use crate::decide::{Draft, invalid};
 use crate::event::Event;
 use crate::id::Id;
 use crate::limits::{Limit, POLICY_BYTES_MAX, POLICY_TESTS_MAX};
-use crate::policy::{directory_of, excludes, is_there, name_now, resolve, without_names};
+use crate::policy::{Effects, directory_of, is_there, name_now, resolve, without_names};
 use crate::rows::{self, Directory, Policy, Reference};
 use crate::state::{IndexKey, Shared, State, Table, Unnamed};
 use crate::{Feature, spec};
@@ -47,21 +47,23 @@ pub(crate) fn put_policy(
         ..WAITING_SINCE => vec![None; compiled.references.len()],
         _ => matched(draft.state, known, &compiled.references),
     };
-    super::former_names::match_denied(draft.state, known, compiled, &mut before);
+    let effects = Effects::of(&compiled.template);
+    super::former_names::match_denied(draft.state, known, compiled, &effects, &mut before);
     let mut references = Vec::new();
     for (at, (PolicyReference { kind, name: written }, before)) in
         compiled.references.iter().zip(before.clone()).enumerate()
     {
         // In a rollback, a name means the object that had it then.
         if let Some(then) = before.filter(|it| super::rename::is_renamed(draft.state, it, written))
-            && (restored.is_some() || super::former_names::still_means(draft.state, name, compiled, at, then)?)
+            && (restored.is_some()
+                || super::former_names::still_means(draft.state, name, written, effects.admits(at), then)?)
         {
             references.push(Reference { name: written.clone(), ..then.clone() });
             continue;
         }
         let reference = match draft.state.version() {
             ..WAITING_SINCE => resolve(draft.state, kind, written).map(|id| bound(kind, written, id)),
-            _ => refer(draft.state, before, kind, written, || excludes(&compiled.template, at)),
+            _ => refer(draft.state, before, kind, written, || effects.excludes(at)),
         };
         references.push(reference.map_err(|error| {
             invalid(match error {
@@ -224,11 +226,12 @@ pub(crate) fn bereft(draft: &Draft, kind: &str, id: Id, directory: Option<Id>, n
     }
     let mut policies: Vec<Policy> = draft.state.sharing(&Shared::Named(id));
     for policy in &mut policies {
+        let effects = Effects::of(&policy.template);
         for at in 0..policy.references.len() {
             if policy.references[at].id != Some(id) {
                 continue;
             }
-            let waits = kind == "Group" || excludes(&policy.template, at);
+            let waits = kind == "Group" || effects.excludes(at);
             let reference = &mut policy.references[at];
             reference.directory = directory;
             reference.last_name = if reference.name == name { String::new() } else { name.to_owned() };
@@ -244,7 +247,28 @@ pub(crate) fn bereft(draft: &Draft, kind: &str, id: Id, directory: Option<Id>, n
 /// After a user, group or workload was created or renamed: binds the policies that wait for its name, and adds users to
 /// the groups that do.
 pub(crate) fn appeared(draft: &mut Draft, kind: &str, directory: Option<Id>, name: &str) {
-    let policies = awaiting(draft, kind, directory, name);
+    appeared_among(draft, &mut Examined::default(), kind, directory, name);
+}
+
+/// The policies that were read for earlier users of an import. All its users exist by then, so reading a policy again
+/// would change nothing.
+#[derive(Default)]
+pub(crate) struct Examined {
+    /// Bound, and updated with their namesakes.
+    updated: BTreeSet<Id>,
+    /// Searched for denies.
+    searched: BTreeSet<Id>,
+}
+
+/// Like [`appeared`], for one of many users who were created together.
+pub(crate) fn appeared_among(
+    draft: &mut Draft,
+    examined: &mut Examined,
+    kind: &str,
+    directory: Option<Id>,
+    name: &str,
+) {
+    let policies = awaiting_except(draft, examined, kind, directory, name);
     put_all(draft, policies);
     if kind == "User" {
         let names = names_of(draft.state, directory, name);
@@ -260,20 +284,31 @@ pub(crate) fn names_of(state: &State, directory: Option<Id>, name: &str) -> Vec<
 
 /// Policies that wait for a name which now exists, or deny it, as they have to be from now on.
 pub(crate) fn awaiting(draft: &Draft, kind: &str, directory: Option<Id>, name: &str) -> Vec<Policy> {
+    awaiting_except(draft, &mut Examined::default(), kind, directory, name)
+}
+
+fn awaiting_except(
+    draft: &Draft,
+    examined: &mut Examined,
+    kind: &str,
+    directory: Option<Id>,
+    name: &str,
+) -> Vec<Policy> {
     if draft.state.version() < WAITING_SINCE {
         return Vec::new();
     }
-    let mut policies = namesakes::denying(draft.state, kind, name);
+    let mut policies = namesakes::denying(draft.state, kind, name, &mut examined.searched);
     // A group that is created here replaces a deleted one, however either is stored.
     let is_created_here =
         kind == "Group" && draft.state.supports(Feature::LocalGroups) && draft.actor.kind != ActorKind::Directory;
     let is_team = || directory.and_then(|id| draft.state.by_id::<Directory>(id)).is_some_and(|row| row.is_github());
     let local = (is_created_here && !is_team()).then(|| draft.state.local_directory()?.id).flatten();
     for name in names_of(draft.state, directory.or(local), name) {
-        policies.extend(draft.state.sharing::<Policy>(&Shared::awaited(kind, &name)));
+        policies.extend(draft.state.sharing_except::<Policy>(&Shared::awaited(kind, &name), &examined.updated));
     }
     policies.sort_by_key(Policy::id);
     policies.dedup_by_key(|policy| policy.id());
+    examined.updated.extend(policies.iter().map(Policy::id));
     for reference in policies.iter_mut().flat_map(|policy| &mut policy.references).filter(|_| local.is_some()) {
         let waits = reference.kind == kind
             && reference.id.is_none()
@@ -289,9 +324,10 @@ pub(crate) fn awaiting(draft: &Draft, kind: &str, directory: Option<Id>, name: &
 /// Binds references that a policy waits for and that now exist; returns true if there were any.
 fn bind(state: &State, policy: &mut Policy) -> bool {
     let Policy { references, template, .. } = policy;
+    let effects = Effects::of(template);
     let mut is_changed = false;
     for (at, reference) in references.iter_mut().enumerate().filter(|(_, reference)| reference.id.is_none()) {
-        if let Some(id) = found(state, reference, || excludes(template, at)) {
+        if let Some(id) = found(state, reference, || effects.excludes(at)) {
             *reference = Reference { id: Some(id), directory: None, last_name: String::new(), ..reference.clone() };
             is_changed = true;
         }
@@ -311,8 +347,8 @@ pub(crate) fn found(state: &State, reference: &Reference, excludes: impl FnOnce(
         Some(directory) => {
             let name = IndexKey::scoped(directory, reference.awaited());
             match reference.kind.as_str() {
-                "User" => state.find::<rows::User>(name).map(|user| user.id()),
-                _ => state.find::<rows::Group>(name).map(|group| group.id()),
+                "User" => state.find_id(Table::User, &name),
+                _ => state.find_id(Table::Group, &name),
             }
         }
     }
@@ -325,8 +361,9 @@ pub(crate) fn mend(draft: &mut Draft) {
     let mut policies: Vec<Policy> = draft.state.rows().collect();
     policies.retain_mut(|policy| {
         let mut is_changed = false;
+        let effects = Effects::of(&policy.template);
         for at in 0..policy.references.len() {
-            if !is_there(draft.state, &policy.references[at]) && excludes(&policy.template, at) {
+            if !is_there(draft.state, &policy.references[at]) && effects.excludes(at) {
                 policy.references[at].id = None;
                 is_changed = true;
             }

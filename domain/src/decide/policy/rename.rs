@@ -3,6 +3,9 @@
 //! **Invariant:** a rename changes no verdict. The object keeps its ID, to which policies are bound; whatever stores its
 //! name instead is rewritten here, or makes the rename fail.
 
+use std::collections::BTreeSet;
+
+use super::mentions::Mentions;
 use super::{managed, publish};
 use crate::command::Apply;
 use crate::decide::people::local::conflict;
@@ -10,7 +13,7 @@ use crate::decide::{Draft, check_name, invalid, not_found};
 use crate::policy::{is_there, resolve};
 use crate::rows::{Group, JoinRule, Policy, Receiver, Reference, Segment, SegmentGroup, WebApplication};
 use crate::spec::{Edit, Key, Kind};
-use crate::state::{IndexKey, Table};
+use crate::state::{IndexKey, Shared, Table};
 use crate::{Event, Feature, Id, Rejected, State};
 
 /// Former names that an object remembers.
@@ -28,6 +31,7 @@ pub(crate) fn reversed(
     if !now.supports(Feature::Renames) {
         return Ok(renames);
     }
+    let mut renamed = BTreeSet::new();
     for key in change.puts.iter().filter_map(|put| Some(put.object.as_ref()?.key())) {
         let Some(id) = then.id_of(&key).filter(|id| now.id_of(&key) != Some(*id)) else { continue };
         let Some(name) = name_of(now, id) else { continue };
@@ -37,19 +41,21 @@ pub(crate) fn reversed(
                 key.name
             )));
         }
-        deletes.retain(|deleted| now.id_of(deleted) != Some(id));
+        renamed.insert(id);
         renames.push(Edit::rename(key.kind, &name, &key.name));
     }
     // A local group is missing from the earlier objects although it existed.
-    deletes.retain(|key| now.id_of(key).and_then(|id| then.by_id::<Group>(id)).is_none_or(|group| !group.is_local));
+    let was_local = |id: Id| then.by_id::<Group>(id).is_some_and(|group| group.is_local);
+    deletes.retain(|key| !now.id_of(key).is_some_and(|id| renamed.contains(&id) || was_local(id)));
     Ok(renames)
 }
 
 /// Makes the renames of a transaction.
 pub(crate) fn all(draft: &mut Draft, change: &Apply, reversed: &[Edit]) -> Result<(), Rejected> {
+    let mut mentions = None;
     for edit in reversed.iter().chain(&change.edits) {
         match &edit.new_name {
-            Some(new) => rename(draft, &Key { kind: edit.kind(), name: edit.name.clone() }, new)?,
+            Some(new) => rename(draft, &mut mentions, &Key { kind: edit.kind(), name: edit.name.clone() }, new)?,
             None if edit.disabled.is_none() => return Err(invalid("an edit needs `new_name` or `disabled`")),
             None => {}
         }
@@ -60,7 +66,7 @@ pub(crate) fn all(draft: &mut Draft, change: &Apply, reversed: &[Edit]) -> Resul
             && draft.state.id_of(&old).is_some()
             && draft.state.id_of(&object.key()).is_none()
         {
-            rename(draft, &old, &object.key().name)?;
+            rename(draft, &mut mentions, &old, &object.key().name)?;
         }
     }
     Ok(())
@@ -68,17 +74,20 @@ pub(crate) fn all(draft: &mut Draft, change: &Apply, reversed: &[Edit]) -> Resul
 
 /// Returns true if an administrator has renamed the object of a reference, so that `written` no longer means it.
 pub(crate) fn is_renamed(state: &State, reference: &Reference, written: &str) -> bool {
-    let may_be_renamed = matches!(reference.kind.as_str(), "Segment" | "SegmentGroup")
-        || reference.id.and_then(|id| state.by_id::<Group>(id)).is_some_and(|group| !group.former_names.is_empty());
-    may_be_renamed && is_there(state, reference) && resolve(state, &reference.kind, written).ok() != reference.id
+    let may_be_renamed = || {
+        matches!(reference.kind.as_str(), "Segment" | "SegmentGroup")
+            || reference.id.and_then(|id| state.by_id::<Group>(id)).is_some_and(|group| !group.former_names.is_empty())
+    };
+    is_there(state, reference) && resolve(state, &reference.kind, written).ok() != reference.id && may_be_renamed()
 }
 
-fn rename(draft: &mut Draft, old: &Key, new: &str) -> Result<(), Rejected> {
+/// `mentions` is filled when the first group of a transaction is renamed.
+fn rename(draft: &mut Draft, mentions: &mut Option<Mentions>, old: &Key, new: &str) -> Result<(), Rejected> {
     check_name(new)?;
     match old.kind {
         Kind::Segment => segment(draft, &old.name, new)?,
         Kind::SegmentGroup => segment_group(draft, &old.name, new)?,
-        Kind::Group => group(draft, &old.name, new)?,
+        Kind::Group => group(draft, mentions, &old.name, new)?,
         _ => return Err(invalid("only groups, applications and application groups can be renamed")),
     }
     if let Some(repository) = draft.state.managed_by(old) {
@@ -122,7 +131,7 @@ fn segment(draft: &mut Draft, old: &str, new: &str) -> Result<(), Rejected> {
     replace_name(&mut row.name, &mut row.former_names, new);
     forgotten.retain(|name| !row.former_names.contains(name));
     draft.emit(Event::SegmentPut(row));
-    for mut application in Vec::from_iter(draft.state.rows::<WebApplication>().filter(|it| it.segment == id)) {
+    for mut application in draft.state.sharing::<WebApplication>(&Shared::Named(id)) {
         new.clone_into(&mut application.spec.segment);
         draft.emit(Event::WebApplicationPut(application));
     }
@@ -160,14 +169,17 @@ fn segment_group(draft: &mut Draft, old: &str, new: &str) -> Result<(), Rejected
     Ok(())
 }
 
-fn group(draft: &mut Draft, old: &str, new: &str) -> Result<(), Rejected> {
+fn group(draft: &mut Draft, mentions: &mut Option<Mentions>, old: &str, new: &str) -> Result<(), Rejected> {
     let mut row = own_group(draft.state, old)?;
     if row.display_name == new {
         return Ok(());
     }
     draft.need_role(row.role(), || format!("renaming the group `{old}`"))?;
-    check_group_name(draft.state, &row, new)?;
-    let followers = followers_of_group(draft.state, &row, new);
+    let mentions = mentions.get_or_insert_with(|| Mentions::read(draft.state));
+    let (policies, segments) = mentions.of(draft.state, &row, new);
+    check_group_name(draft.state, &row, new, &policies, &segments)?;
+    let followers = followers_of_group(draft.state, &row, new, policies, segments);
+    mentions.renamed(&row, new);
     replace_name(&mut row.display_name, &mut row.former_names, new);
     draft.emit(Event::GroupPut(Group { version: row.version + 1, modified_ms: draft.now_ms(), ..row }));
     followers.into_iter().for_each(|event| draft.emit(event));
@@ -175,7 +187,13 @@ fn group(draft: &mut Draft, old: &str, new: &str) -> Result<(), Rejected> {
 }
 
 /// Rejects a name under which a group would gain or lose anything.
-fn check_group_name(state: &State, group: &Group, new: &str) -> Result<(), Rejected> {
+fn check_group_name(
+    state: &State,
+    group: &Group,
+    new: &str,
+    policies: &[Policy],
+    segments: &[Segment],
+) -> Result<(), Rejected> {
     if new.contains('/') {
         return Err(invalid("a group's name must not contain `/`"));
     }
@@ -189,14 +207,14 @@ fn check_group_name(state: &State, group: &Group, new: &str) -> Result<(), Rejec
     let would_cover = |it: &Reference| {
         (it.id.is_none() || it.denies) && it.id != group.id && !it.namesakes.contains(&group.id()) && has_name(it)
     };
-    for policy in state.rows::<Policy>() {
+    for policy in policies {
         if policy.references.iter().any(would_cover) {
             return Err(conflict(format!(
                 "policy `{}` already names `{new}`, and would apply to this group: change it, or choose another name",
                 policy.name
             )));
         }
-        if let Some(name) = [group.display_name.as_str(), new].into_iter().find(|name| compares(&policy, name)) {
+        if let Some(name) = [group.display_name.as_str(), new].into_iter().find(|name| compares(policy, name)) {
             return Err(conflict(format!(
                 "policy `{}` compares the attribute `groups` with `{name}`, so the rename would change access: \
                  make it name the group itself first",
@@ -204,8 +222,8 @@ fn check_group_name(state: &State, group: &Group, new: &str) -> Result<(), Rejec
             )));
         }
     }
-    let waits = |owner: &Reference| has_name(owner) && state.owner(owner).is_none();
-    match state.rows::<Segment>().find(|segment| segment.owners.iter().any(waits)) {
+    let waits = |owner: &Reference| has_name(owner) && state.owner_id(owner).is_none();
+    match segments.iter().find(|segment| segment.owners.iter().any(waits)) {
         Some(segment) => Err(conflict(format!(
             "application `{}` already names `{new}` as an owner: change it, or choose another name",
             segment.name
@@ -229,9 +247,15 @@ fn compares(policy: &Policy, text: &str) -> bool {
 }
 
 /// Policy tests and owners of applications, which can find a group by its name alone.
-fn followers_of_group(state: &State, group: &Group, new: &str) -> Vec<Event> {
+fn followers_of_group(
+    state: &State,
+    group: &Group,
+    new: &str,
+    policies: Vec<Policy>,
+    segments: Vec<Segment>,
+) -> Vec<Event> {
     let mut events = Vec::new();
-    for mut policy in state.rows::<Policy>() {
+    for mut policy in policies {
         let before = policy.tests.clone();
         let names = policy.tests.iter_mut().flat_map(|test| &mut test.groups);
         names.filter(|name| resolve(state, "Group", name).ok() == group.id).for_each(|name| new.clone_into(name));
@@ -239,9 +263,9 @@ fn followers_of_group(state: &State, group: &Group, new: &str) -> Vec<Event> {
             events.push(Event::PolicyPut(policy));
         }
     }
-    for mut segment in state.rows::<Segment>() {
+    for mut segment in segments {
         let before = segment.owners.clone();
-        for owner in segment.owners.iter_mut().filter(|it| state.owner(it).is_some_and(|it| it.id == group.id)) {
+        for owner in segment.owners.iter_mut().filter(|it| state.owner_id(it) == group.id) {
             owner.id = group.id;
             owner.directory = Some(group.directory.unwrap_or_default());
             owner.last_name.clear();
@@ -286,8 +310,67 @@ impl State {
         match key.kind {
             Kind::Segment => self.find_id(Table::Segment, &IndexKey::name(&key.name)),
             Kind::SegmentGroup => self.find_id(Table::SegmentGroup, &IndexKey::name(&key.name)),
-            Kind::Group => self.editable_groups(&key.name).pop()?.id,
+            Kind::Group => self.editable_group_ids(&key.name).pop(),
             _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::testing::{NODE, Replica, apply, group_objects, objects};
+    use crate::{Body, Outcome};
+
+    const NAME: &str = "[a-eA]";
+    const SPELLING: &str = "(local/|demo/)?[a-eA]";
+
+    fn mention(at: usize, kind: u8, name: &str) -> String {
+        let policy = |fields: String| format!("{{kind: Policy, name: p{at}, {fields}}}");
+        match kind {
+            0 => policy(format!("allow: {{groups: [{name}]}}")),
+            1 => policy(format!("deny: {{groups: [{name}]}}")),
+            2 => policy(format!("deny: {{groups: [z], when: {{attributes: {{groups: ' {name} '}}}}}}")),
+            3 => {
+                policy(format!("allow: {{groups: [z]}}, tests: [{{groups: [{name}], to: 'a.test:1', allowed: false}}]"))
+            }
+            _ => format!(
+                "{{kind: Segment, name: s{at}, hosts: [s{at}.test], tcp: ['1'], connector_groups: [g], \
+                 owners: [{name}]}}"
+            ),
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn mentions_find_every_row_that_a_scan_for_each_rename_finds(
+            written in proptest::collection::vec((0..5u8, SPELLING), 1..5),
+            renames in proptest::collection::vec((0..2usize, NAME), 1..6),
+        ) {
+            let mut replica = Replica::new();
+            let owner = replica.owner();
+            let groups = objects("{kind: Group, name: a}\n---\n{kind: Group, name: b}");
+            let groups = replica.done(owner.clone(), apply(groups));
+            let written = written.iter().enumerate().flat_map(|(at, (kind, name))| objects(&mention(at, *kind, name)));
+            replica.done(owner.clone(), apply(written.chain(group_objects()).collect()));
+            let mut mentions = Mentions::read(&replica.state);
+            for (at, new) in renames {
+                let state = &replica.state;
+                let group: Group = state.by_id(groups[at]).unwrap();
+                let plan = |(policies, segments): (Vec<Policy>, Vec<Segment>)| {
+                    check_group_name(state, &group, &new, &policies, &segments)
+                        .map(|()| followers_of_group(state, &group, &new, policies, segments))
+                };
+                let all = (state.rows().collect(), state.rows().collect());
+                prop_assert_eq!(plan(mentions.of(state, &group, &new)), plan(all));
+                let edits = vec![Edit::rename(Kind::Group, &group.display_name, &new)];
+                let rename = Body::Apply(Apply { edits, ..Apply::default() });
+                if let Outcome::Done { .. } = replica.apply(NODE, owner.clone(), rename) {
+                    mentions.renamed(&group, &new);
+                }
+            }
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Revisions of the configuration: who changed what and why, and what was there before.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message as _;
 
@@ -35,10 +35,12 @@ fn record(draft: &mut Draft, reason: &str, version_before: u32) {
     let (actor, actor_id) = draft.author();
     let (time_ms, reason, replaced) = (draft.now_ms(), reason.to_owned(), replaced(draft));
     draft.put_quiet(&Revision { number, time_ms, actor: actor.to_owned(), actor_id, reason, replaced, version_before });
-    let mut kept = draft.state.sizes(Table::Revision);
-    let mut bytes: usize = kept.iter().map(|(_, bytes)| bytes).sum();
-    while kept.len() > REVISIONS_MAX || (bytes > REVISIONS_BYTES_MAX && kept.len() > 1) {
-        let (key, size) = kept.remove(0);
+    let mut bytes: usize = draft.state.sizes(Table::Revision).map(|(_, bytes)| bytes).sum();
+    loop {
+        let kept = draft.state.count(Table::Revision);
+        let is_full = kept > REVISIONS_MAX || (bytes > REVISIONS_BYTES_MAX && kept > 1);
+        let oldest = draft.state.sizes(Table::Revision).next().map(|(key, size)| (key.to_vec(), size));
+        let Some((key, size)) = oldest.filter(|_| is_full) else { return };
         bytes -= size;
         draft.delete_quiet(Table::Revision, key);
     }
@@ -47,6 +49,7 @@ fn record(draft: &mut Draft, reason: &str, version_before: u32) {
 /// Configuration objects that the command has changed since the last revision, as they were before.
 fn replaced(draft: &mut Draft) -> Vec<Replaced> {
     let (mut seen, mut replaced) = (BTreeSet::new(), Vec::new());
+    let mut members = members_of_deleted_groups(draft);
     for (change, before) in draft.since_revision() {
         let Some(table) = Table::from_number(change.table) else { continue };
         if !seen.insert((change.table, &change.key)) {
@@ -54,7 +57,7 @@ fn replaced(draft: &mut Draft) -> Vec<Replaced> {
         }
         let after = draft.state.stored(table, &change.key);
         if let (Table::Group, Some(before), None) = (table, before, after) {
-            replaced.extend(deleted_local_group(draft.state, decoded(before)));
+            replaced.extend(deleted_local_group(draft.state, decoded(before), &mut members));
         }
         let versions = before.as_ref().zip(after);
         let transition = versions.and_then(|(before, after)| rows::Transition::between(table, before, after));
@@ -82,8 +85,39 @@ fn replaced(draft: &mut Draft) -> Vec<Replaced> {
     replaced
 }
 
+/// The members of the local groups that were deleted since the last revision, by group number; at most one more than a
+/// list can have.
+fn members_of_deleted_groups(draft: &Draft) -> BTreeMap<u32, Vec<rows::Reference>> {
+    let is_deleted = |key: &[u8]| draft.state.stored(Table::Group, key).is_none();
+    let deleted = draft.since_revision().filter(|(row, _)| row.table == Table::Group as u8 && is_deleted(&row.key));
+    let groups = deleted.filter_map(|(_, before)| before.as_deref()).map(decoded::<rows::Group>);
+    let mut members =
+        BTreeMap::from_iter(groups.filter(|group| group.is_local).map(|group| (group.number, Vec::new())));
+    if members.is_empty() {
+        return members;
+    }
+    // Users keep the numbers of deleted groups.
+    for user in draft.state.rows::<rows::User>() {
+        for number in &user.groups {
+            let Some(listed) = members.get_mut(number).filter(|it| it.len() <= LISTED_USERS_MAX) else { continue };
+            listed.push(rows::Reference {
+                kind: "User".to_owned(),
+                id: user.id,
+                expires_ms: user.member_until_ms(*number),
+                name: user.user_name.clone(),
+                ..rows::Reference::default()
+            });
+        }
+    }
+    members
+}
+
 /// A deleted local group with its members, if a rollback can bring it back as a list.
-fn deleted_local_group(state: &State, mut group: rows::Group) -> Option<Replaced> {
+fn deleted_local_group(
+    state: &State,
+    mut group: rows::Group,
+    members: &mut BTreeMap<u32, Vec<rows::Reference>>,
+) -> Option<Replaced> {
     let name = group.display_name.clone();
     if !group.is_local
         || crate::decide::check_name(&name).is_err()
@@ -91,16 +125,7 @@ fn deleted_local_group(state: &State, mut group: rows::Group) -> Option<Replaced
     {
         return None;
     }
-    // Users keep the numbers of deleted groups.
-    let members = state.rows::<rows::User>().filter(|user| user.groups.contains(&group.number));
-    let listed = |user: rows::User| rows::Reference {
-        kind: "User".to_owned(),
-        id: user.id,
-        expires_ms: user.member_until_ms(group.number),
-        name: user.user_name,
-        ..rows::Reference::default()
-    };
-    group.users = members.take(LISTED_USERS_MAX + 1).map(listed).collect();
+    group.users = members.remove(&group.number)?;
     (group.users.len() <= LISTED_USERS_MAX).then(|| Replaced {
         table: Table::Group as u32,
         id: group.id,

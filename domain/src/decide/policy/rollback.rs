@@ -3,15 +3,18 @@
 //! **Invariant:** a rollback never gives the place of a deleted user or workload to a namesake, nor that of a group to one
 //! of another directory.
 
+use std::collections::BTreeMap;
+
 use crate::command::{Rejected, RejectedCode};
-use crate::policy::{excludes, is_there};
+use crate::policy::{Effects, is_there};
 use crate::rows::{Group, Policy, Reference, Revision, Row};
 use crate::state::{IndexKey, State, Table, decoded};
 
 /// The revision that a transaction returns to.
 pub(crate) struct Rollback {
     pub then: State,
-    later: Vec<Revision>,
+    /// The stored rows that later revisions have replaced, by table and name, oldest first.
+    later: BTreeMap<(u32, String), Vec<Vec<u8>>>,
 }
 
 impl Rollback {
@@ -20,7 +23,12 @@ impl Rollback {
         let then = then.ok_or_else(|| {
             Rejected::new(RejectedCode::NotFound, format!("revision {number} is not in the retained history"))
         })?;
-        Ok(Self { then, later: state.rows::<Revision>().filter(|revision| revision.number > number).collect() })
+        let mut later: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        let revisions = state.rows::<Revision>().filter(|revision| revision.number > number);
+        for one in revisions.flat_map(|revision| revision.replaced).filter(|one| !one.row.is_empty()) {
+            later.entry((one.table, one.name)).or_default().push(one.row);
+        }
+        Ok(Self { then, later })
     }
 
     /// The state with the configuration of that revision.
@@ -32,12 +40,13 @@ impl Rollback {
     pub fn policy(&self, now: &State, name: &str) -> Option<Vec<Reference>> {
         let mut references = self.references(now, name, |policy: Policy| policy.references)?;
         let template = self.then.find::<Policy>(IndexKey::name(name))?.template;
+        let effects = Effects::of(&template);
         for (at, reference) in references.iter_mut().enumerate() {
             // Of a group that was deleted while no policy named it, the directory is not known. If it could be another
             // one than that of a namesake, the reference waits in a directory that does not exist.
             let is_lost =
                 reference.kind == "Group" && reference.directory.is_none() && !is_there(&self.then, reference);
-            if is_lost && reference.id.is_some() && now.count(Table::Directory) > 1 && !excludes(&template, at) {
+            if is_lost && reference.id.is_some() && now.count(Table::Directory) > 1 && !effects.excludes(at) {
                 reference.directory = reference.id.take();
             }
         }
@@ -58,21 +67,27 @@ impl Rollback {
     /// after it had waited, and the directory and last name of what was deleted.
     fn references<R: Row>(&self, now: &State, name: &str, of: impl Fn(R) -> Vec<Reference>) -> Option<Vec<Reference>> {
         let mut references = of(self.then.find::<R>(IndexKey::name(name))?);
-        let replaced = self.later.iter().flat_map(|revision| &revision.replaced);
-        let versions = replaced.filter(|one| one.table == R::TABLE as u32 && one.name == name && !one.row.is_empty());
-        for version in versions.map(|one| decoded::<R>(&one.row)).chain(now.find::<R>(IndexKey::name(name))) {
-            let later = of(version);
-            for reference in references.iter_mut().filter(|reference| !is_there(now, reference)) {
-                let continues = |later: &&Reference| {
-                    let is_same = reference.id.is_none()
-                        || later.id == reference.id
-                        || (later.id.is_none() && later.kind == "Group");
-                    (&later.kind, &later.name) == (&reference.kind, &reference.name) && is_same
-                };
-                if let Some(later) = later.iter().find(continues) {
-                    reference.clone_from(later);
-                }
+        let replaced = self.later.get(&(R::TABLE as u32, name.to_owned())).into_iter().flatten();
+        let mut versions = replaced.map(|row| decoded::<R>(row)).chain(now.find::<R>(IndexKey::name(name)));
+        let mut missing = Vec::from_iter(references.iter_mut().filter(|reference| !is_there(now, reference)));
+        while !missing.is_empty()
+            && let Some(version) = versions.next().map(&of)
+        {
+            let mut by_name: BTreeMap<(&str, &str), Vec<&Reference>> = BTreeMap::new();
+            for later in &version {
+                by_name.entry((&later.kind, &later.name)).or_default().push(later);
             }
+            missing.retain_mut(|reference| {
+                let continues = |later: &&Reference| {
+                    reference.id.is_none() || later.id == reference.id || (later.id.is_none() && later.kind == "Group")
+                };
+                let namesakes = by_name.get(&(reference.kind.as_str(), reference.name.as_str()));
+                let Some(later) = namesakes.into_iter().flatten().copied().find(continues).cloned() else {
+                    return true;
+                };
+                **reference = later;
+                !is_there(now, reference)
+            });
         }
         Some(references)
     }

@@ -1,5 +1,7 @@
 //! An administrator's changes to update plans.
 
+use std::collections::BTreeSet;
+
 use selvedge_types::Version;
 
 use super::{conflict, save};
@@ -17,11 +19,13 @@ const SOURCE_BYTES_MAX: usize = 1_024;
 pub(crate) fn change(draft: &mut Draft, command: &ChangeUpdates) -> Result<(), Rejected> {
     draft.need(Permission::Manage)?;
     let change = command.change.as_ref().ok_or_else(|| invalid("the change is missing"))?;
-    let mut groups = UpdateGroup::all(draft.state);
+    let mut groups = BTreeSet::from_iter(UpdateGroup::all(draft.state));
     if let Some(unknown) = command.groups.iter().find(|group| !groups.contains(group)) {
         return Err(not_found("update group", unknown.name(draft.state)));
     }
-    groups.retain(|group| command.groups.is_empty() || command.groups.contains(group));
+    if !command.groups.is_empty() {
+        groups = command.groups.iter().copied().collect();
+    }
     check(draft.state, &groups, change)?;
     for group in UpdateGroup::all(draft.state) {
         let mut plan = draft.state.update_plan(group);
@@ -40,7 +44,7 @@ pub(crate) fn change(draft: &mut Draft, command: &ChangeUpdates) -> Result<(), R
     Ok(())
 }
 
-fn check(state: &State, groups: &[UpdateGroup], change: &UpdateChange) -> Result<(), Rejected> {
+fn check(state: &State, groups: &BTreeSet<UpdateGroup>, change: &UpdateChange) -> Result<(), Rejected> {
     match change {
         UpdateChange::Start(start) => {
             start.version.parse::<Version>().map_err(|error| invalid(error.to_string()))?;
@@ -66,7 +70,7 @@ fn check_source(url: &str) -> Result<(), Rejected> {
     Err(invalid("the source must be an `https://` or `http://` URL without a user name, password or query"))
 }
 
-fn check_settings(state: &State, groups: &[UpdateGroup], settings: &ConfigureUpdates) -> Result<(), Rejected> {
+fn check_settings(state: &State, groups: &BTreeSet<UpdateGroup>, settings: &ConfigureUpdates) -> Result<(), Rejected> {
     if let Some(window) = settings.window.as_deref().filter(|window| !window.is_empty()) {
         window.parse::<Window>().map_err(|error| invalid(error.to_string()))?;
     }
@@ -83,7 +87,7 @@ fn check_settings(state: &State, groups: &[UpdateGroup], settings: &ConfigureUpd
     check_members(state, groups, &canaries.named)
 }
 
-fn check_members(state: &State, groups: &[UpdateGroup], machines: &[UpdateMachine]) -> Result<(), Rejected> {
+fn check_members(state: &State, groups: &BTreeSet<UpdateGroup>, machines: &[UpdateMachine]) -> Result<(), Rejected> {
     match machines.iter().find(|machine| machine.group(state).is_none_or(|group| !groups.contains(&group))) {
         Some(machine) => Err(invalid(format!("`{}` is not in the selected update groups", machine.name(state)))),
         None => Ok(()),

@@ -2,18 +2,21 @@
 //!
 //! **Invariant:** nothing that a lead does changes a verdict outside their scope, or lifts an administrator's deny.
 
-use std::collections::BTreeMap;
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::check_is_within;
+use super::destinations::{DestinationSet, Destinations};
 use super::restrictions::Restrictions;
 use crate::command::{Apply, CompiledPolicy, PolicyReference};
 use crate::decide::Draft;
+use crate::decide::policy::publish::used_among;
 use crate::decide::policy::rollback::Rollback;
 use crate::limits::DELEGATED_OBJECTS_MAX;
-use crate::rows::{Delegation, Policy, Segment, SegmentGroup, WebApplication};
+use crate::rows::{Policy, Segment, SegmentGroup};
 use crate::scope::Scope;
 use crate::spec::{self, Action, Key, Kind, Object};
-use crate::state::{IndexKey, Shared, Table};
+use crate::state::{IndexKey, Table};
 use crate::{Id, Permission, Rejected, RejectedCode, State};
 
 /// A lead's transaction that has begun.
@@ -52,6 +55,9 @@ impl Transaction {
                 changed.entry(id).or_default()[side] = Some(row);
             }
         }
+        let deleted = Vec::from_iter(changed.iter().filter(|(_, [_, new])| new.is_none()).map(|(id, _)| *id));
+        let used_by_others = used_among(after, &deleted, |policy| policy.scope.is_none());
+        let mut allotments = BTreeMap::new();
         let mut restrictions = BTreeMap::new();
         for [old, new] in changed.values().map(|sides| sides.each_ref().map(Option::as_ref)) {
             let Some(segment) = old.or(new) else { continue };
@@ -61,10 +67,14 @@ impl Transaction {
             })?;
             let obstacle = match new {
                 Some(new) => {
-                    check_is_within(delegation, new).map_err(refused)?;
+                    let allotted = allotments
+                        .entry(delegation.id())
+                        .or_insert_with(|| DestinationSet::of(&Destinations::allotted(delegation)));
+                    check_is_within(delegation, allotted, new).map_err(refused)?;
                     changes_reserved_field(old, new).then_some("leads cannot change `groups`, `owners` or `regions`")
                 }
-                None => is_used_by_others(after, segment.id())
+                None => used_by_others
+                    .contains(&segment.id())
                     .then_some("an administrator's policy or web application uses it"),
             };
             let limits =
@@ -73,7 +83,7 @@ impl Transaction {
                 return Err(refused(format!("application `{name}`: {why}; ask an administrator to make this change")));
             }
         }
-        self.scope.delegations.iter().try_for_each(|delegation| self.check_count(after, delegation))
+        self.check_counts(after)
     }
 
     fn check_key(&self, kind: i32, name: &str) -> Result<(), Rejected> {
@@ -91,18 +101,24 @@ impl Transaction {
         Ok(())
     }
 
-    fn check_count(&self, after: &State, delegation: &Delegation) -> Result<(), Rejected> {
-        let group = delegation.segment_group;
-        let count = |state: &State| {
-            state.rows::<Segment>().filter(|row| row.groups.contains(&group)).count()
-                + state.rows::<Policy>().filter(|row| row.scope == Some(group)).count()
-        };
-        let now = count(after);
-        if now > DELEGATED_OBJECTS_MAX && now > count(&self.before) {
+    fn check_counts(&self, after: &State) -> Result<(), Rejected> {
+        let before = LazyCell::new(|| self.counts(&self.before));
+        if self.counts(after).iter().any(|(group, now)| *now > DELEGATED_OBJECTS_MAX && *now > before[group]) {
             let message = format!("a delegation can have at most {DELEGATED_OBJECTS_MAX} applications and policies");
             return Err(Rejected::new(RejectedCode::Limit, message));
         }
         Ok(())
+    }
+
+    /// The number of applications and policies in each of the lead's segment groups.
+    fn counts(&self, state: &State) -> BTreeMap<Id, usize> {
+        let mut counts = BTreeMap::from_iter(self.scope.delegations.iter().map(|it| (it.segment_group, 0)));
+        // A segment may list a group twice.
+        let of_segments = state.rows::<Segment>().flat_map(|row| BTreeSet::from_iter(row.groups));
+        for group in of_segments.chain(state.rows::<Policy>().filter_map(|row| row.scope)) {
+            counts.entry(group).and_modify(|count| *count += 1);
+        }
+        counts
     }
 }
 
@@ -164,11 +180,6 @@ fn changes_reserved_field(old: Option<&Segment>, new: &Segment) -> bool {
             .zip(&new.owners)
             .all(|(old, new)| old.name == new.name || (old.id.is_some() && old.id == new.id));
     !keeps_owners || (&old.groups, &old.regions) != (&new.groups, &new.regions)
-}
-
-fn is_used_by_others(state: &State, segment: Id) -> bool {
-    state.sharing::<Policy>(&Shared::Named(segment)).iter().any(|policy| policy.scope.is_none())
-        || state.rows::<WebApplication>().any(|application| application.segment == segment)
 }
 
 fn refused(message: impl Into<String>) -> Rejected {

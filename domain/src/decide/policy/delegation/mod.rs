@@ -8,6 +8,8 @@ mod destinations;
 pub(crate) mod lead;
 mod restrictions;
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::apply::put_row;
 use super::reference;
 use super::rollback::Rollback;
@@ -16,12 +18,12 @@ use crate::decide::{Draft, invalid, not_found};
 use crate::limits::DELEGATION_ENTRIES_MAX;
 use crate::name::Pattern;
 use crate::policy::{is_there, resolve};
-use crate::rows::{ConnectorGroup, Delegation, Group, JoinRule, Policy, Reference, Segment, SegmentGroup};
+use crate::rows::{ConnectorGroup, Delegation, Group, JoinRule, Reference, Segment, SegmentGroup};
 use crate::scope::Scope;
 use crate::segment::parse_network;
-use crate::state::{IndexKey, Shared, Table, Unnamed};
+use crate::state::{IndexKey, Table, Unnamed};
 use crate::{Event, Id, Rejected, RejectedCode, State, spec};
-use destinations::Destinations;
+use destinations::{DestinationSet, Destinations};
 
 pub(crate) fn put(draft: &mut Draft, new: &spec::Delegation, rollback: Option<&Rollback>) -> Result<(), Rejected> {
     let state = &*draft.state;
@@ -60,8 +62,8 @@ pub(crate) fn put(draft: &mut Draft, new: &spec::Delegation, rollback: Option<&R
 pub(crate) fn mark_segment(draft: &Draft, mut new: Segment) -> Segment {
     let old = draft.state.find::<Segment>(IndexKey::name(&new.name));
     new.disabled_by_lead = old.as_ref().is_some_and(|old| old.disabled_by_lead);
-    new.confined_to = match (Scope::all(draft.state).delegation_of(&new), old) {
-        (Some(delegation), _) => delegation.networks.clone(),
+    new.confined_to = match (draft.state.delegation_of(&new), old) {
+        (Some(delegation), _) => delegation.networks,
         // A former lead may still control where these names point.
         (None, Some(old)) if (&old.hosts, &old.groups) == (&new.hosts, &new.groups) => old.confined_to,
         (None, _) => Vec::new(),
@@ -78,11 +80,13 @@ pub(crate) fn settle(draft: &mut Draft, rollback: Option<&Rollback>) -> Result<(
     }
     all.delegations.iter().try_for_each(|it| check_references(draft.state, it))?;
     check_allotments(draft.state, &all.delegations)?;
+    let allotments =
+        Vec::from_iter(all.delegations.iter().map(|it| (it, DestinationSet::of(&Destinations::allotted(it)))));
     for segment in Vec::from_iter(draft.state.rows::<Segment>()) {
         let then = rollback.and_then(|it| it.state().find::<Segment>(IndexKey::name(&segment.name)));
         let mut networks = then.map(|then| then.confined_to);
-        for delegation in all.delegations.iter().filter(|it| segment.groups.contains(&it.segment_group)) {
-            check_is_within(delegation, &segment).map_err(invalid)?;
+        for (delegation, allotted) in allotments.iter().filter(|(it, _)| segment.groups.contains(&it.segment_group)) {
+            check_is_within(delegation, allotted, &segment).map_err(invalid)?;
             networks = Some(delegation.networks.clone());
         }
         if let Some(confined_to) = networks.filter(|networks| *networks != segment.confined_to) {
@@ -130,14 +134,22 @@ fn leads(earlier: &State, state: &State, new: &spec::Delegation) -> Result<Vec<R
 
 /// A lead's policy would silently stop applying to a segment that leaves its group.
 fn check_policies(draft: &Draft) -> Result<(), Rejected> {
-    for envelope in &draft.changes.events[draft.begun.events..] {
-        let Some(Event::SegmentPut(segment)) = &envelope.event else { continue };
-        let policies = draft.state.sharing::<Policy>(&Shared::Named(segment.id()));
-        if let Some(policy) = policies.iter().find(|it| it.scope.is_some_and(|id| !segment.groups.contains(&id))) {
+    let events = draft.changes.events[draft.begun.events..].iter().filter_map(|envelope| envelope.event.as_ref());
+    let segments = events.filter_map(|event| if let Event::SegmentPut(row) = event { Some(row) } else { None });
+    // For each segment, the group and name of the leads' policies that name it.
+    let mut policies: BTreeMap<Id, Vec<(Id, String)>> = BTreeMap::new();
+    for policy in draft.state.policies_naming(segments.clone().map(Segment::id)) {
+        let Some(group) = policy.scope else { continue };
+        let name = policy.name.clone();
+        policy.into_named().for_each(|id| policies.entry(id).or_default().push((group, name.clone())));
+    }
+    for segment in segments {
+        let mut policies = policies.get(&segment.id()).into_iter().flatten();
+        if let Some((_, policy)) = policies.find(|(group, _)| !segment.groups.contains(group)) {
             let message = format!(
                 "application `{}` cannot leave its application group while a lead's policy `{}` names it: change or \
                  delete the policy too",
-                segment.name, policy.name
+                segment.name, policy
             );
             return Err(Rejected::new(RejectedCode::InUse, message));
         }
@@ -175,11 +187,16 @@ fn check_allotments(state: &State, delegations: &[Delegation]) -> Result<(), Rej
         let names = Destinations::new(&[format!("*.{}", publishing.domain)], &[]);
         taken.push((format!("join rule `{}`", rule.spec.name), rule.segment_groups, names));
     }
+    let mut all = DestinationSet::default();
+    taken.iter().for_each(|(_, _, destinations)| all.add(destinations));
+    let mut all_groups = BTreeSet::from_iter(taken.iter().flat_map(|(_, groups, _)| groups).copied());
     for delegation in delegations {
         let own = format!("delegation `{}`", delegation.name);
         let allotted = Destinations::allotted(delegation);
-        for (other, groups, destinations) in &taken {
-            let message = match allotted.first_shared(destinations) {
+        let conflicts = !all_groups.insert(delegation.segment_group) || allotted.first_shared(&all).is_some();
+        let others = if conflicts { &taken[..] } else { &[] };
+        for (other, groups, destinations) in others {
+            let message = match allotted.first_shared(&DestinationSet::of(destinations)) {
                 Some(shared) => format!("{own} and {other} overlap in `{shared}`"),
                 None if groups.contains(&delegation.segment_group) => {
                     format!("{own} and {other} cannot have the same application group")
@@ -188,14 +205,15 @@ fn check_allotments(state: &State, delegations: &[Delegation]) -> Result<(), Rej
             };
             return Err(Rejected::new(RejectedCode::Conflict, message));
         }
+        all.add(&allotted);
         taken.push((own, vec![delegation.segment_group], allotted));
     }
     Ok(())
 }
 
 /// **Errors** with a message for the author of the change.
-fn check_is_within(delegation: &Delegation, segment: &Segment) -> Result<(), String> {
-    let what = match Destinations::of(segment).first_outside(&Destinations::allotted(delegation)) {
+fn check_is_within(delegation: &Delegation, allotted: &DestinationSet, segment: &Segment) -> Result<(), String> {
+    let what = match Destinations::of(segment).first_outside(allotted) {
         Some(outside) => format!("`{outside}`"),
         None if segment.internet => "the internet".to_owned(),
         None if segment.connector_groups.iter().all(|id| delegation.connector_groups.contains(id)) => return Ok(()),

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::destinations::Destinations;
+use super::destinations::{DestinationSet, Destinations};
 use crate::name::{Host, is_private};
-use crate::policy::admits;
+use crate::policy::Effects;
 use crate::rows::{Delegation, Policy, PolicyMode, PortRange, Segment};
 use crate::{Id, State};
 
@@ -20,8 +20,13 @@ pub(super) struct Restrictions {
     locked: BTreeSet<Id>,
     /// The locked segments and those outside the group, each with whether it is on the internet.
     reserved: Vec<(Destinations, bool)>,
+    /// The destinations of those that are private.
+    reserved_private: DestinationSet,
+    /// The destinations of those on the internet.
+    reserved_internet: DestinationSet,
     /// Their former names, in lower case.
     former_names: BTreeSet<String>,
+    /// Sorted and disjoint.
     denied_ports: Vec<PortRange>,
     denies_host: bool,
     denies_group: bool,
@@ -42,8 +47,9 @@ impl Restrictions {
             };
             let forbids = template["effect"] == "forbid" && template["action"]["entity"]["id"] != "egress";
             found.denies_host |= forbids && tests_host(&template["conditions"], &allotted);
+            let effects = Effects::of_json(&template);
             for (at, place) in policy.references.iter().enumerate().filter(|(_, it)| it.kind.starts_with("Segment")) {
-                if !admits(&policy.template, at) {
+                if !effects.admits(at) {
                     denied.extend(place.id);
                 } else if forbids {
                     excepted.extend(place.id);
@@ -53,6 +59,7 @@ impl Restrictions {
         // No segment can leave the group, so a rule about all of it singles out none.
         found.denies_group = denied.remove(&delegation.segment_group);
         excepted.remove(&delegation.segment_group);
+        let allotted = DestinationSet::of(&allotted);
         for segment in state.rows::<Segment>() {
             let is_in = |ids: &BTreeSet<Id>| segment.groups.iter().chain(&segment.id).any(|id| ids.contains(id));
             let is_own = segment.groups.contains(&delegation.segment_group);
@@ -66,10 +73,14 @@ impl Restrictions {
             let is_locked = is_denied || is_in(&excepted);
             found.locked.extend(segment.id.filter(|_| is_locked));
             if is_locked || !is_own {
-                found.reserved.push((Destinations::of(&segment), segment.internet));
+                let destinations = Destinations::of(&segment);
+                let set = if segment.internet { &mut found.reserved_internet } else { &mut found.reserved_private };
+                set.add(&destinations);
+                found.reserved.push((destinations, segment.internet));
                 found.former_names.extend(segment.former_names.iter().map(|name| name.to_lowercase()));
             }
         }
+        found.denied_ports = merged(found.denied_ports);
         found
     }
 
@@ -109,23 +120,47 @@ impl Restrictions {
         let all = Destinations::of(segment);
         let mut public = Destinations::of(segment);
         public.networks.retain(|network| !is_private(network.network()) || !is_private(network.broadcast()));
+        all.first_shared(&self.reserved_private).or_else(|| public.first_shared(&self.reserved_internet))?;
+        // The message names the entry that overlaps with the oldest such segment.
+        let [all, public] = [all, public].map(|own| (DestinationSet::of(&own), own));
         self.reserved.iter().find_map(|(other, is_internet)| {
-            let own = if *is_internet { &public } else { &all };
-            own.first_shared(other)
+            let (set, own) = if *is_internet { &public } else { &all };
+            other.first_shared(set).and_then(|_| own.first_shared(&DestinationSet::of(other)))
         })
     }
 
     fn may_add_alias(&self, old: Option<&Segment>, new: &Segment) -> bool {
-        let same_hosts = old.filter(|old| Destinations::of(new).first_outside(&Destinations::of(old)).is_none());
+        if !self.denies_host && self.denied_ports.is_empty() {
+            return false;
+        }
+        let before = |old: &Segment| DestinationSet::of(&Destinations::of(old));
+        let same_hosts = old.filter(|old| Destinations::of(new).first_outside(&before(old)).is_none());
         let open_before = same_hosts.map_or(&[][..], |old| &old.ports[..]);
         new.ports.iter().any(|range| {
             let contains =
                 |it: &PortRange| it.transport == range.transport && it.first <= range.first && range.last <= it.last;
-            let overlaps =
-                |it: &PortRange| it.transport == range.transport && it.first <= range.last && range.first <= it.last;
-            !open_before.iter().any(contains) && (self.denies_host || self.denied_ports.iter().any(overlaps))
+            (self.denies_host || overlaps(&self.denied_ports, range)) && !open_before.iter().any(contains)
         })
     }
+}
+
+/// The same ports as sorted, disjoint ranges.
+fn merged(mut ranges: Vec<PortRange>) -> Vec<PortRange> {
+    ranges.sort_unstable_by_key(|range| (range.transport, range.first));
+    ranges.dedup_by(|next, kept| {
+        let joins = next.transport == kept.transport && next.first <= kept.last;
+        if joins {
+            kept.last = kept.last.max(next.last);
+        }
+        joins
+    });
+    ranges
+}
+
+/// Returns true if a range has a port in common with ranges from [`merged`].
+fn overlaps(merged: &[PortRange], range: &PortRange) -> bool {
+    let at = merged.partition_point(|it| (it.transport, it.last) < (range.transport, range.first));
+    merged.get(at).is_some_and(|it| it.transport == range.transport && it.first <= range.last)
 }
 
 fn is_same_route(old: &Segment, new: &Segment) -> bool {
@@ -166,4 +201,28 @@ fn may_match(pattern: &[Value], allotted: &Destinations) -> bool {
     let may_be_address = suffix.chars().all(|c| c.is_ascii_hexdigit() || ".:".contains(c));
     let mut hosts = allotted.hosts.iter().map(ToString::to_string);
     may_be_address || hosts.any(|host| host.ends_with(&suffix) || suffix.ends_with(host.trim_start_matches('*')))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn range() -> impl Strategy<Value = PortRange> {
+        (0..2, 1..30u32, 0..8u32).prop_map(|(transport, first, more)| PortRange {
+            transport,
+            first,
+            last: first + more,
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn merged_ranges_overlap_what_any_of_them_did(ranges in prop::collection::vec(range(), 0..8), own in range()) {
+            let mut same_transport = ranges.iter().filter(|it| it.transport == own.transport);
+            let any = same_transport.any(|it| it.first <= own.last && own.first <= it.last);
+            prop_assert_eq!(overlaps(&merged(ranges), &own), any);
+        }
+    }
 }
