@@ -249,7 +249,7 @@ async fn remarks(
         let mut found = unresolved_in(&after, objects.iter().copied());
         if !applied.deletes.is_empty() {
             // Policies may refer to what was deleted.
-            let known = unresolved(&before);
+            let known = BTreeSet::from_iter(unresolved(&before));
             found.extend(unresolved(&after).into_iter().filter(|one| !known.contains(one)));
             found.sort();
             found.dedup();
@@ -318,7 +318,8 @@ fn build(
             let (code, title) = ("unconfirmed", "the deletion must be confirmed with `confirm_deletes`");
             return Err(Problem::new(StatusCode::CONFLICT, code, title, doubt));
         }
-        deletes.extend(missing.into_iter().filter(|key| !deletes.contains(key)).collect::<Vec<_>>());
+        let named = BTreeSet::from_iter(deletes.iter().cloned());
+        deletes.extend(missing.into_iter().filter(|key| !named.contains(key)));
         // Fail, rather than keep an object that was created in the meantime.
         apply.expect_revision = apply.expect_revision.or(Some(policy::revision(state)));
     }

@@ -1,5 +1,8 @@
 //! Renaming, disabling and deleting with dependents, as parts of `apply`.
 
+use std::cell::LazyCell;
+use std::collections::BTreeSet;
+
 use axum::http::StatusCode;
 use selvedge_api::config::{ApplyRequest, ObjectChange};
 use selvedge_broker_context::Problem;
@@ -59,9 +62,13 @@ pub(crate) fn described(change: ObjectChange, transition: Option<Transition>) ->
 pub(crate) fn warnings(before: &State, after: &State, applied: &[&Object]) -> Vec<String> {
     let mut warnings = Vec::new();
     let replaced = before.snapshot_of(Table::Group).rows_not_in::<Group>(&after.snapshot_of(Table::Group));
+    let restorable = LazyCell::new(|| {
+        let replaced = after.rows::<Revision>().flat_map(|it| it.replaced);
+        BTreeSet::from_iter(replaced.filter(|it| it.deleted).map(|it| it.id))
+    });
     for group in replaced.iter().filter(|it| it.is_local && after.by_id::<Group>(it.id()).is_none()) {
         let name = &group.display_name;
-        if !after.rows::<Revision>().flat_map(|it| it.replaced).any(|it| it.deleted && it.id == group.id) {
+        if !restorable.contains(&group.id) {
             warnings.push(format!("deleting the group `{name}` cannot be undone"));
         } else if group.role() != AdminRole::Unspecified {
             warnings.push(format!("a rollback can bring back the group `{name}`, but not its role"));

@@ -5,17 +5,17 @@ use selvedge_api::review::time;
 use selvedge_broker_context::bearer::sha256;
 use selvedge_broker_jobs::notify::{self, Address, Link, Message};
 use selvedge_domain::State;
-use selvedge_domain::rows::{Account, AdminRole, MailStatus, User};
+use selvedge_domain::rows::{Account, MailStatus, User};
 use selvedge_domain::state::IndexKey;
 
 use crate::Context;
 
 /// Where the invitation of a user who is joining `groups` would be mailed: never to an address from SCIM.
 pub(crate) fn recipient(state: &State, user: &User, groups: &[String]) -> Option<String> {
-    let mut joined = groups.iter().flat_map(|name| state.editable_groups(name));
+    let mut joined = groups.iter().flat_map(|name| state.editable_group_ids(name));
     let is_mailed = notify::has_mail(state)
         && state.may_mail_invitation(user)
-        && !joined.any(|group| group.role() != AdminRole::Unspecified || state.is_lead_group(&group));
+        && !joined.any(|group| state.is_privileged_group(group));
     (is_mailed && user.user_name.parse::<Address>().is_ok()).then(|| user.user_name.clone())
 }
 

@@ -155,7 +155,8 @@ impl Planner {
         if let Err(rejected) = self.state.check_resend(user) {
             return Some(rejected.message);
         }
-        let is_member = |name: &String| self.state.group_named(name).is_ok_and(|it| user.groups.contains(&it.number));
+        let group_named = |name: &str| self.state.group_head(self.state.group_id_named(name).ok()?);
+        let is_member = |name: &String| group_named(name).is_some_and(|it| user.groups.contains(&it.number));
         let why = if !is_specific(&row.user_name) {
             "and may be a namesake"
         } else if !row.groups.iter().all(is_member) || ![0, user.expires_ms].contains(&row.expires_ms) {
@@ -169,7 +170,8 @@ impl Planner {
     fn add_existing(&self, plan: &mut Plan, user: User, life_s: Option<u64>, no_mail: bool) -> Result<(), Problem> {
         let (secret, mut invite) = invitation(life_s, None)?;
         let id = user.id();
-        let groups = self.state.groups_of(&user).map(|group| group.display_name).collect();
+        let groups = self.state.group_ids_of(&user).filter_map(|id| self.state.group_head(id));
+        let groups = groups.map(|group| group.display_name).collect();
         let invitee = self.invitee(user, groups, no_mail);
         invite.by_mail = invitee.mail_to.is_some();
         plan.answer.users.push(invitee);
