@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo tour test test-system test-interop test-all test-long test-updater test-packages test-compose test-kubernetes test-desktops test-clouds chaos fuzz docs dist verify fix bench bench-agent bench-audit bench-client bench-cluster bench-gateway bench-overload bench-phone bench-policy bench-portal bench-scale bench-session bench-sync
+.PHONY: help demo tour test test-system test-interop test-all test-long test-updater test-packages test-compose test-kubernetes test-desktops test-clouds chaos fuzz docs dist verify fix bench bench-agent bench-audit bench-client bench-cluster bench-commands bench-gateway bench-overload bench-phone bench-policy bench-portal bench-scale bench-session bench-sync
 
 help: ## List these commands
 	@sed -n 's/^\([a-z-]*\): ## \(.*\)/\1|\2/p' $(MAKEFILE_LIST) | while IFS='|' read -r name text; do printf '  make %-15s %s\n' "$$name" "$$text"; done
@@ -104,6 +104,10 @@ bench-client: ## Measure what `client up` costs a machine's programs; needs root
 bench-cluster: ## Measure the replicated log against etcd; ARGS="--only commits" runs a part, ARGS=--help shows all options
 	@scripts/bootstrap
 	@scripts/bench bench-cluster $(ARGS)
+
+bench-commands: ## Measure every log command at its limits, in a development build; ARGS="2000 lists" runs a smaller part
+	@scripts/bootstrap
+	@scripts/cargo bench --locked --profile dev -p selvedge-domain --bench commands -- $(ARGS)
 
 bench-gateway: ## Measure a gateway against HAProxy as a transparent proxy; needs root
 	@scripts/bootstrap
