@@ -11,9 +11,9 @@ use selvedge_launcher::CpuCap;
 use tokio::time::{sleep, timeout};
 
 use crate::lab::{Lab, Rule, port};
-use crate::load::watch;
+use crate::load::{bulk, watch};
 use crate::observed::Injected;
-use crate::plan::{Action, Kind, Machines};
+use crate::plan::{Action, Degradation, Kind, Machines};
 use crate::report::describe;
 use crate::run::{Run, say};
 use crate::{disaster, overload, rotation};
@@ -28,7 +28,7 @@ const DAMAGED_LIMIT: Duration = Duration::from_secs(5);
 /// What this machine lacks for a fault, if anything.
 pub(crate) fn lacks(lab: &Lab, action: Action) -> Option<&'static str> {
     match action {
-        Action::Move | Action::Mute | Action::Degrade { .. } if !lab.network.has_packets() => {
+        Action::Move | Action::Mute | Action::Degrade(_) if !lab.network.has_packets() => {
             Some("network namespaces, which require root")
         }
         Action::FillDisk | Action::StallDisk if !lab.disks.iter().all(|disk| disk.is_real()) => {
@@ -61,6 +61,8 @@ pub(crate) async fn inject(run: &Run, action: Action, hit: Machines, from: Machi
     } else if action == Action::RotateCa {
         // It hits no machine, so it excuses no crash.
         record(run, action, Machines::new(), Machines::new(), Box::pin(rotation::inject(run, lasts))).await;
+    } else if let Action::Apply(bytes) = action {
+        record(run, action, Machines::new(), Machines::new(), bulk::apply(run, bytes)).await;
     } else if action.is_of_links() {
         // A machine that both lists name belongs to the shorter one, as in `block: brokers` with `from: leader`.
         let (hit, others) = match (from.is_subset(&hit), from == hit) {
@@ -135,17 +137,11 @@ fn rule(action: Action, hit: &Machines, others: &Machines) -> Arc<Rule> {
     let forth = hit.iter().flat_map(|one| others.iter().map(move |other| (*one, *other)));
     let back =
         forth.clone().map(|(one, other)| (other, one)).filter(|_| !matches!(action, Action::Block | Action::Mute));
-    let (loss_percent, delay) = match action {
-        Action::Degrade { loss_percent, delay } => (loss_percent, delay),
-        _ => (100, Duration::ZERO),
+    let degradation = match action {
+        Action::Degrade(degradation) => degradation,
+        _ => Degradation { loss_percent: 100, ..Degradation::default() },
     };
-    Arc::new(Rule {
-        ways: forth.chain(back).collect(),
-        is_of_dialler: action == Action::Block,
-        loss_percent,
-        delay,
-        hits: 0.into(),
-    })
+    Arc::new(Rule::new(forth.chain(back).collect(), action == Action::Block, degradation))
 }
 
 async fn on_links(
@@ -166,9 +162,12 @@ async fn on_links(
     // It never ends by itself.
     let _ = timeout(lasts, switch).await;
     lab.network.set(&rule, false);
-    match rule.hits.load(Ordering::Relaxed) {
-        0 => bail!("nothing was sent between these machines"),
-        hits if lab.network.has_packets() => Ok(format!("{hits} packets were affected")),
+    match (rule.hits.load(Ordering::Relaxed), rule.busiest_bytes()) {
+        (0, _) => bail!("no traffic between these machines was affected"),
+        (hits, Some(bytes)) => {
+            Ok(format!("{hits} packets were affected, and the busiest link carried {} KB one way", bytes / 1_000))
+        }
+        (hits, None) if lab.network.has_packets() => Ok(format!("{hits} packets were affected")),
         _ => Ok("proxies stalled open connections".to_owned()),
     }
 }
@@ -227,6 +226,9 @@ async fn on_machine(run: &Run, action: Action, machine: usize, lasts: Duration) 
             let (stalled, ()) = tokio::join!(disk.stall(), sleep(lasts));
             disk.resume().await.and(stalled)?;
             "a write blocked".to_owned()
+        }
+        (Action::SlowDisk(delay), Some(disk)) => {
+            format!("{} of the broker's syncs were delayed", lab.syncs.slow_down(&disk.data(), delay, lasts).await?)
         }
         (Action::Destroy, Some(_)) => {
             stop(lab, machine).await?;

@@ -214,6 +214,7 @@ pub(crate) struct Sample {
     pub(crate) at_ms: u64,
     pub(crate) broker: usize,
     pub(crate) term: u64,
+    pub(crate) position: Id,
     pub(crate) leads: bool,
     pub(crate) has_lease: bool,
 }
@@ -236,12 +237,14 @@ pub(crate) struct Finding {
 impl Finding {
     /// Returns true if it is about a failure, not about configuration or versions.
     pub(crate) fn is_failure(&self) -> bool {
-        const KINDS: [&str; 6] = [
+        const KINDS: [&str; 8] = [
             "no_leader",
             "connector_offline",
             "connector_group_down",
             "application_unreachable",
             "disk_full",
+            "disk_slow",
+            "link_slow",
             "audit_unwritable",
         ];
         KINDS.contains(&&*self.kind) || self.kind.starts_with("broker_") || self.kind.starts_with("receiver_")

@@ -20,7 +20,7 @@ use crate::judge;
 use crate::lab::{Directory, Lab, OpenSsh, user_name};
 use crate::load::{self, transfer, watch};
 use crate::observed::Observed;
-use crate::plan::{self, Application, Deployment, Fault, Kind, Roles, Scenario};
+use crate::plan::{self, Action, Application, Deployment, Fault, Kind, Roles, Scenario};
 use crate::report::Outcome;
 use crate::sandbox::Job;
 
@@ -103,6 +103,9 @@ async fn carry_out(job: &Job, scenario: &Scenario, deployment: Deployment, dir: 
     let faults = plan::expand(&scenario.faults, &lab.deployment, lab.network.has_packets(), &mut rng);
     if let Some((key, what)) = faults.iter().find_map(|fault| Some((fault.action.key(), lacks(&lab, fault.action)?))) {
         bail!("`{key}` needs {what}");
+    }
+    if faults.iter().any(|fault| matches!(fault.action, Action::SlowDisk(_))) {
+        lab.syncs.intercept()?;
     }
     let openssh = if scenario.ssh { Some(OpenSsh::prepare(dir.join(".ssh"), &job.logs).await?) } else { None };
     say("starting the deployment");

@@ -75,19 +75,30 @@ pub(crate) fn audit(deployment: &Deployment, observed: &Observed) -> Vec<String>
 pub(crate) fn find_brokers(deployment: &Deployment, observed: &mut Observed) {
     let lasted: BTreeMap<&String, u64> =
         of_kind(observed, "session.close").map(|record| (&record.session, record.duration_ms)).collect();
-    let writer = |stream: &str| observed.nodes.get(&stream.parse::<StreamId>().ok()?.broker).copied();
     let brokers = |session: &Session| {
         let (stream, open) = opens(deployment, observed, session, SKEW_MS)
             .max_by_key(|(_, open)| lasted.get(&open.session).copied().unwrap_or(u64::MAX))?;
         let moves =
             observed.received.iter().filter(|it| it.record.kind == "session.move" && it.record.session == open.session);
-        let moves: BTreeSet<_> = moves.filter_map(|it| Some((it.record.decided_ms, writer(&it.stream)?))).collect();
-        Some((writer(stream), moves.into_iter().map(|(_, broker)| broker).collect()))
+        let moves: BTreeSet<_> =
+            moves.filter_map(|it| Some((it.record.decided_ms, writer(observed, &it.stream)?))).collect();
+        Some((writer(observed, stream), moves.into_iter().map(|(_, broker)| broker).collect()))
     };
     let brokers: Vec<_> = observed.sessions.iter().map(brokers).collect();
     for (session, brokers) in observed.sessions.iter_mut().zip(brokers) {
         (session.broker, session.moved_to) = brokers.unwrap_or_default();
     }
+}
+
+/// When a broker opened sessions, long or short.
+pub(super) fn opened_at(observed: &Observed, broker: usize) -> Vec<u64> {
+    let opens = observed.received.iter().filter(|line| line.record.kind == "session.open");
+    let own = opens.filter(|line| writer(observed, &line.stream) == Some(broker));
+    own.map(|line| line.record.started_ms.saturating_sub(observed.origin_unix_ms)).collect()
+}
+
+fn writer(observed: &Observed, stream: &str) -> Option<usize> {
+    observed.nodes.get(&stream.parse::<StreamId>().ok()?.broker).copied()
 }
 
 /// The records that may be this session's, each with its stream.

@@ -1,6 +1,7 @@
 //! The judges: functions of what was observed, each of which returns its violations.
 
 mod audit;
+mod cluster;
 mod health;
 mod sessions;
 #[cfg(test)]
@@ -12,8 +13,11 @@ pub(crate) use audit::{audit, find_brokers};
 pub(crate) use sessions::paths;
 
 use crate::check;
-use crate::observed::{Asked, Failure, Observed, PAUSE_MS_MIN, Request, seconds};
-use crate::plan::{Deployment, Expect, Kind};
+use crate::observed::{Asked, Failure, Injected, Observed, PAUSE_MS_MIN, Request, seconds};
+use crate::plan::{Action, Deployment, Expect, Kind};
+
+/// A broker exits once its disk has stalled for this long: the default of `disk_stall_limit`.
+const DISK_STALL_LIMIT_MS: u64 = 60_000;
 
 /// Each judge's name, what it claims, and its violations.
 pub(crate) fn all(
@@ -174,11 +178,14 @@ fn recovery(deployment: &Deployment, observed: &Observed) -> Vec<String> {
     let troubles = observed.recovery.iter().filter_map(|recovery| recovery.as_ref().err()).flatten();
     let mut found: Vec<String> = troubles.map(|trouble| format!("a minute after the last fault, {trouble}")).collect();
     found.extend(observed.panics.iter().map(|(machine, line)| format!("{}: {line}", deployment.name(*machine))));
-    // A broker stops by design if its disk fails.
-    let is_hit = |machine: &usize| {
-        observed.faults.iter().any(|fault| !fault.action.is_of_links() && fault.hit.contains(machine))
+    // A broker stops by design if its disk fails, but not if it is slow or stalls briefly.
+    let excuses = |fault: &Injected| match fault.action {
+        Action::SlowDisk(_) => false,
+        Action::StallDisk => fault.end_ms - fault.begin_ms >= DISK_STALL_LIMIT_MS,
+        action => !action.is_of_links(),
     };
-    let exits = observed.exits.iter().filter(|(_, machine, _)| !is_hit(machine));
+    let is_excused = |machine| observed.faults.iter().any(|fault| excuses(fault) && fault.hit.contains(machine));
+    let exits = observed.exits.iter().filter(|(_, machine, _)| !is_excused(machine));
     found.extend(
         exits.map(|(at_ms, machine, said)| {
             format!("{} exited at {}: {said}", deployment.name(*machine), seconds(*at_ms))
@@ -233,5 +240,8 @@ fn bounds(deployment: &Deployment, observed: &Observed, expect: Expect) -> Vec<S
                 .into_iter()
                 .flat_map(|bound| sessions::bystanders(deployment, observed, bound.ms())),
         )
+        .chain(expect.elections.and_then(|count_max| cluster::elections(observed, count_max)))
+        .chain(expect.lag.into_iter().flat_map(|bound| cluster::laggards(deployment, observed, bound.ms())))
+        .chain(expect.avoided_within.into_iter().flat_map(|it| cluster::not_avoided(deployment, observed, it.ms())))
         .collect()
 }

@@ -90,7 +90,7 @@ fn excused_until_ms(observed: &Observed, session: &Session, side: Side, (begin_m
     let has_given_up = side == Side::Application && matches!(session.at_laptop.ending, Some((_, Ending::Reset)));
     let until_ms = |fault: &Injected| match fault.action {
         _ if has_given_up && !loses_connector(fault) => u64::MAX,
-        Action::Cut(_) | Action::Degrade { .. } => fault.end_ms.saturating_add(BACKOFF_MS - DEAD_MS_MAX),
+        Action::Cut(_) | Action::Degrade(_) => fault.end_ms.saturating_add(BACKOFF_MS - DEAD_MS_MAX),
         _ => fault.end_ms,
     };
     during().map(until_ms).max().map_or(begin_ms, |until_ms| until_ms.min(held_until_ms))

@@ -1,11 +1,24 @@
+use std::time::Duration;
+
 use selvedge_domain::Id;
 
 use super::*;
 use crate::check::{Attempt, Seen};
-use crate::observed::{AuditRecord, Ending, Health, Injected, Received, Revocation, Session};
-use crate::plan::{Action, DEPLOYMENT, Disaster};
+use crate::observed::{AuditRecord, Ending, Finding, Health, Injected, Received, Revocation, Sample, Session};
+use crate::plan::{Action, DEPLOYMENT, Degradation, Disaster};
 
 const BROKER: usize = 0;
+
+fn fault(action: Action) -> Injected {
+    Injected {
+        action,
+        hit: [BROKER].into(),
+        from: [1, 2].into(),
+        begin_ms: 10_000,
+        end_ms: 40_000,
+        proof: Ok(String::new()),
+    }
+}
 
 /// The judges that object to a session through the first broker, which has its last frame at 10 s and is reset at `reset_ms`.
 fn objecting(reset_ms: u64, action: Action, change: impl FnOnce(&mut Observed)) -> Vec<&'static str> {
@@ -13,17 +26,14 @@ fn objecting(reset_ms: u64, action: Action, change: impl FnOnce(&mut Observed)) 
     let mut session = Session { laptop: 6, connector: Some(3), broker: Some(BROKER), ..Session::default() };
     session.at_application.receive(0, 10_000);
     session.at_application.ending = Some((reset_ms, Ending::Reset));
-    let fault = Injected {
-        action,
-        hit: [BROKER].into(),
-        from: [1, 2].into(),
-        begin_ms: 10_000,
-        end_ms: 40_000,
-        proof: Ok(String::new()),
-    };
     let states = (0..3).map(|broker| (broker, Default::default(), String::new())).collect();
-    let mut observed =
-        Observed { sessions: vec![session], faults: vec![fault], states, end_ms: 60_000, ..Observed::default() };
+    let mut observed = Observed {
+        sessions: vec![session],
+        faults: vec![fault(action)],
+        states,
+        end_ms: 60_000,
+        ..Observed::default()
+    };
     change(&mut observed);
     all(&deployment, &observed, Expect::default())
         .into_iter()
@@ -123,4 +133,101 @@ fn a_new_epoch_may_lose_only_changes_after_the_backup() {
     };
     assert!(restored(4, 4).is_empty() && restored(4, 5).is_empty() && restored(5, 5).is_empty());
     assert_eq!(restored(5, 4), ["changes"]);
+}
+
+const SLOW_DISK: Action = Action::SlowDisk(Duration::from_millis(400));
+
+/// A report with findings of these kinds and subjects.
+fn report(at_ms: u64, findings: &[(&str, &str)]) -> Health {
+    let finding =
+        |&(kind, name): &(&str, &str)| Finding { kind: kind.into(), subject: name.into(), message: name.into() };
+    Health { begin_ms: at_ms, end_ms: at_ms, findings: Ok(findings.iter().map(finding).collect()) }
+}
+
+/// A sample of each broker for every second. The first broker leads, and the second is stuck from 12 s until `stuck_s`.
+fn samples(stuck_s: u64) -> Vec<Sample> {
+    let sample = move |at_s: u64, broker| {
+        let seq = if broker == 1 && at_s <= stuck_s { at_s.min(11) } else { at_s };
+        let position = Id::new(1, seq);
+        Sample { at_ms: at_s * 1_000, broker, term: 1, position, leads: broker == BROKER, has_lease: true }
+    };
+    (0..60).flat_map(|at_s| (0..3).map(move |broker| sample(at_s, broker))).collect()
+}
+
+#[test]
+fn health_must_name_a_slow_disk_with_its_broker_and_no_other_cause() {
+    for action in [SLOW_DISK, Action::StallDisk] {
+        let reported = |findings: &[_]| objecting(11_000, action, |it| it.health.push(report(26_000, findings)));
+        assert!(reported(&[("disk_slow", "fra-1")]).is_empty());
+        assert_eq!(reported(&[("broker_silent", "fra-1")]), ["health"]);
+        assert_eq!(reported(&[("disk_slow", "fra-1"), ("disk_slow", "iad-1")]), ["health"]);
+        assert_eq!(reported(&[("disk_slow", "fra-1"), ("link_slow", "fra-1")]), ["health"]);
+        assert!(objecting(11_000, action, |it| it.health.push(report(24_000, &[]))).is_empty());
+    }
+}
+
+#[test]
+fn health_must_name_a_slow_link_only_while_its_broker_is_behind() {
+    let thin = Degradation { bits_per_s: Some(1_000_000), ..Degradation::default() };
+    for link in [thin, Degradation { mtu: Some(1_200), ..Degradation::default() }] {
+        let reported = |at_ms, findings: &[_]| {
+            objecting(11_000, Action::Degrade(link), |it| {
+                it.statuses = samples(35);
+                it.health.push(report(at_ms, findings));
+            })
+        };
+        assert!(reported(27_000, &[("link_slow", "iad-1")]).is_empty());
+        assert_eq!(reported(27_000, &[("broker_lags", "iad-1")]), ["health"]);
+        assert_eq!(reported(27_000, &[("link_slow", "fra-1")]), ["health"]);
+        assert!(reported(26_000, &[]).is_empty() && reported(35_000, &[]).is_empty());
+    }
+}
+
+#[test]
+fn findings_of_slowness_must_clear() {
+    let deployment = Deployment::parse("chaos.yaml", DEPLOYMENT).unwrap();
+    for kind in ["disk_slow", "link_slow"] {
+        let observed = Observed { health: vec![report(0, &[(kind, "fra-1")])], ..Observed::default() };
+        assert!(troubles(&deployment, &observed, 0, 0).contains(&"`health` says: fra-1".to_owned()));
+    }
+}
+
+#[test]
+fn only_a_stall_beyond_the_limit_excuses_an_exit() {
+    let exited = |action, lasts_ms: u64| {
+        objecting(11_000, action, |it| {
+            it.faults[0].end_ms = it.faults[0].begin_ms + lasts_ms;
+            it.exits.push((20_000, BROKER, String::new()));
+        })
+    };
+    assert_eq!(exited(SLOW_DISK, 60_000), ["recovery"]);
+    assert_eq!(exited(Action::StallDisk, 59_000), ["recovery"]);
+    assert!(exited(Action::StallDisk, 60_000).is_empty());
+}
+
+#[test]
+fn elections_lag_and_the_use_of_a_faulty_broker_are_bounded() {
+    let deployment = Deployment::parse("chaos.yaml", DEPLOYMENT).unwrap();
+    let stream = selvedge_storage::audit::StreamId { broker: 7, boot: 1 }.to_string();
+    let record = AuditRecord { kind: "session.open".to_owned(), started_ms: 130_000, ..AuditRecord::default() };
+    let mut observed = Observed {
+        origin_unix_ms: 100_000,
+        faults: vec![fault(SLOW_DISK)],
+        statuses: samples(35),
+        nodes: [(7, BROKER)].into(),
+        received: vec![Received { stream, seq: 1, hash: String::new(), record }],
+        ..Observed::default()
+    };
+    for sample in observed.statuses.iter_mut().filter(|it| it.at_ms > 25_000) {
+        sample.term = 2;
+        sample.leads = sample.broker == 2;
+    }
+    let exceeded = |expect| bounds(&deployment, &observed, serde_yaml_ng::from_str(expect).unwrap());
+    assert!(exceeded("{elections: 1, lag: 23s, avoided_within: 21s}").is_empty());
+    assert_eq!(exceeded("elections: 0"), ["the number of elections was 1, more than 0"]);
+    assert_eq!(exceeded("lag: 22s"), ["iad-1 was 23.0 s behind, more than 22.0 s"]);
+    assert_eq!(
+        exceeded("avoided_within: 15s"),
+        ["15.0 s after `slow_disk`, fra-1 still led", "20.0 s after `slow_disk`, fra-1 still opened a session"]
+    );
 }

@@ -8,6 +8,8 @@ mod network;
 mod openssh;
 mod provision;
 mod recovery;
+mod rule;
+mod syncs;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,15 +21,17 @@ use selvedge_launcher::{Cli, Process};
 use tokio::sync::Mutex;
 
 pub(crate) use clock::libfaketime;
-pub(crate) use network::{Network, Rule};
+pub(crate) use network::Network;
 pub(crate) use openssh::OpenSsh;
-pub(crate) use provision::{Directory, GREEDY_CLIENTS, RECEIVER, user_name};
+pub(crate) use provision::{Directory, GREEDY_CLIENTS, RECEIVER, REVOKED, user_name};
 pub(crate) use recovery::Epoch;
+pub(crate) use rule::Rule;
 
 use crate::plan::{Deployment, Kind, Machines};
 use crate::sandbox::{Isolation, Job};
 use descriptor_store::DescriptorStore;
 use disk::Disk;
+use syncs::Syncs;
 
 /// The ports, which are the same on every machine.
 pub(crate) mod port {
@@ -48,6 +52,7 @@ pub(crate) struct Lab {
     pub(crate) services: Vec<Mutex<Service>>,
     /// By broker.
     pub(crate) disks: Vec<Disk>,
+    pub(crate) syncs: Syncs,
     pub(crate) receiver: Mutex<Receiver>,
     dir: PathBuf,
     logs: PathBuf,
@@ -112,7 +117,17 @@ impl Lab {
         let listener = network.listen(deployment.receiver(), network.address(deployment.receiver(), port::RECEIVER))?;
         let receiver = Mutex::new(Receiver::start(listener, &job.logs.join("received.jsonl")).await?);
         let cli = Cli::new(dir.join("operator"));
-        Ok(Self { deployment, network, cli, services, disks, receiver, dir: dir.to_owned(), logs: job.logs.clone() })
+        Ok(Self {
+            deployment,
+            network,
+            cli,
+            services,
+            disks,
+            syncs: Syncs::default(),
+            receiver,
+            dir: dir.to_owned(),
+            logs: job.logs.clone(),
+        })
     }
 
     pub(crate) fn web(&self, broker: usize) -> std::net::SocketAddr {

@@ -1,12 +1,12 @@
 //! The network between the machines of a run: a router for real packets, or a proxy for each link.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
@@ -17,7 +17,7 @@ use selvedge_demo::link::Link;
 use tokio::net::{TcpListener, TcpSocket};
 use tun_rs::{DeviceBuilder, SyncDevice};
 
-use super::port;
+use super::{Rule, port};
 use crate::plan::{Deployment, Kind};
 use crate::sandbox::Isolation;
 
@@ -25,17 +25,6 @@ use crate::sandbox::Isolation;
 const PREFIX: [u8; 3] = [198, 51, 100];
 const FIRST_HOST: u8 = 10;
 const PACKET_BYTES_MAX: usize = 1_500;
-
-/// Something that happens to the traffic from some machines to others.
-pub(crate) struct Rule {
-    pub(crate) ways: BTreeSet<(usize, usize)>,
-    /// Only connections that the sender has opened.
-    pub(crate) is_of_dialler: bool,
-    pub(crate) loss_percent: u8,
-    pub(crate) delay: Duration,
-    /// Packets, or connections through proxies, that it has affected.
-    pub(crate) hits: AtomicU64,
-}
 
 /// The network. The process itself is on the operator's machine.
 pub(crate) struct Network {
@@ -230,9 +219,10 @@ fn route(devices: &[SyncDevice], routes: &Mutex<Routes>, deployment: &Deployment
         let _ = poll(&mut polled, wait.and_then(|wait| Timespec::try_from(wait).ok()).as_ref());
         for (from, _) in polled.iter().enumerate().filter(|(_, polled)| !polled.revents().is_empty()) {
             while let Ok(length) = devices[from].recv(&mut buffer) {
-                if let Some((to, delay)) = routes.lock().fate(from, &buffer[..length], deployment) {
+                let now = Instant::now();
+                if let Some((to, delay)) = routes.lock().fate(from, &buffer[..length], deployment, now) {
                     count += 1;
-                    travelling.insert((Instant::now() + delay, count), (to, buffer[..length].to_vec()));
+                    travelling.insert((now + delay, count), (to, buffer[..length].to_vec()));
                 }
             }
         }
@@ -246,7 +236,7 @@ fn route(devices: &[SyncDevice], routes: &Mutex<Routes>, deployment: &Deployment
 
 impl Routes {
     /// Where a packet goes and how long it takes; `None` if it is dropped.
-    fn fate(&self, from: usize, packet: &[u8], deployment: &Deployment) -> Option<(usize, Duration)> {
+    fn fate(&self, from: usize, packet: &[u8], deployment: &Deployment, now: Instant) -> Option<(usize, Duration)> {
         // IPv4 without options, and the ports of TCP.
         let &[0x45, .., a, b, c, d, source_high, source_low, target_high, target_low] = packet.first_chunk::<24>()?
         else {
@@ -260,15 +250,14 @@ impl Routes {
         }
         let is_of_dialler = [port::EDGE, port::WEB, port::PEER, port::RECEIVER].contains(&ports[1]);
         // Every rule counts its hit, so that one fault does not hide another.
-        let (mut delay, mut is_dropped) = (deployment.delay(from, to), false);
+        let usual = deployment.delay(from, to);
+        let mut delay = Some(usual);
         for rule in
             self.rules.iter().filter(|rule| rule.ways.contains(&(from, to)) && (is_of_dialler || !rule.is_of_dialler))
         {
-            let is_lost = rand::random_ratio(rule.loss_percent.into(), 100);
-            rule.hits.fetch_add((is_lost || !rule.delay.is_zero()).into(), Ordering::Relaxed);
-            is_dropped |= is_lost;
-            delay += rule.delay;
+            let added = rule.apply((from, to), packet.len(), usual, now);
+            delay = delay.zip(added).map(|(delay, added)| delay + added);
         }
-        (!is_dropped).then_some((to, delay))
+        Some((to, delay?))
     }
 }

@@ -22,7 +22,7 @@ pub(crate) const RECEIVER: &str = "chaos-siem";
 pub(crate) const GREEDY_CLIENTS: Range<u16> = 2..16;
 const GREEDY: &str = "greedy@chaos.test";
 /// Its members are denied everything.
-const REVOKED: &str = "chaos-revoked";
+pub(crate) const REVOKED: &str = "chaos-revoked";
 /// Users whose display names the load changes and reads.
 const REGISTERS: usize = 48;
 const START_LIMIT: Duration = Duration::from_secs(60);

@@ -1,5 +1,6 @@
 //! What users, a directory and an operator do during a run.
 
+pub(crate) mod bulk;
 pub(crate) mod directory;
 pub(crate) mod sessions;
 pub(crate) mod transfer;

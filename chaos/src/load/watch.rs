@@ -39,13 +39,14 @@ pub(crate) async fn status(run: &Run, broker: usize) -> Option<Status> {
 
 pub(super) async fn broker(run: Arc<Run>, broker: usize) {
     loop {
-        if let Some(Status { node, leader, term, lease_left_ms, .. }) = status(&run, broker).await {
+        if let Some(Status { node, leader, term, lease_left_ms, position, .. }) = status(&run, broker).await {
             let mut observed = run.observed.lock();
             observed.nodes.insert(node, broker);
             observed.statuses.push(Sample {
                 at_ms: run.now_ms(),
                 broker,
                 term,
+                position,
                 leads: leader == Some(node),
                 has_lease: lease_left_ms > 0,
             });

@@ -13,7 +13,7 @@ pub use deployment::{Application, Deployment};
 pub(crate) use deployment::{Kind, Machine, Machines};
 pub(crate) use random::expand;
 pub use scenario::Scenario;
-pub(crate) use scenario::{Action, Damaged, Disaster, Expect, Fault};
+pub(crate) use scenario::{Action, Damaged, Degradation, Disaster, Expect, Fault};
 pub use shipped::{DEPLOYMENT, POLICY, SCENARIOS};
 pub(crate) use target::{Roles, Target};
 pub use yaml::Mistake;

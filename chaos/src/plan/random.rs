@@ -6,7 +6,7 @@ use rand::Rng as _;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom as _;
 
-use super::{Action, Deployment, Fault, Kind, Target};
+use super::{Action, Degradation, Deployment, Fault, Kind, Target};
 
 /// How long a chosen fault lasts, in milliseconds: from less than an election to more than a lease.
 const LASTS_MS: std::ops::Range<u64> = 500..14_000;
@@ -38,7 +38,9 @@ fn choose(deployment: &Deployment, has_packets: bool, at: Duration, rng: &mut St
         Target::of(deployment.name(machine))
     };
     let peers = if deployment.of_kind(Kind::Broker).len() > 1 { "brokers" } else { "others" };
-    let (action, kind, from) = match rng.random_range(0..if has_packets { 13 } else { 10 }) {
+    // An `mtu` is never chosen: without a large change, a brief fault might drop nothing and make the run invalid.
+    let intact = Degradation::default();
+    let (action, kind, from) = match rng.random_range(0..if has_packets { 15 } else { 11 }) {
         0 => (Action::Kill, Kind::Broker, "others"),
         1 => (Action::Freeze, Kind::Broker, "others"),
         2 => (Action::PowerOff, Kind::Broker, "others"),
@@ -49,8 +51,13 @@ fn choose(deployment: &Deployment, has_packets: bool, at: Duration, rng: &mut St
         7 => (Action::Cut(None), Kind::Broker, "others"),
         8 => (Action::Block, Kind::Broker, peers),
         9 => (Action::Cut(Some(Duration::from_millis(rng.random_range(300..3_000)))), Kind::Broker, peers),
-        10 => (Action::Mute, Kind::Broker, peers),
-        11 => (Action::Degrade { loss_percent: rng.random_range(5..30), delay: Duration::ZERO }, Kind::Broker, peers),
+        10 => (Action::SlowDisk(Duration::from_millis(rng.random_range(50..800))), Kind::Broker, "others"),
+        11 => (Action::Mute, Kind::Broker, peers),
+        12 => (Action::Degrade(Degradation { loss_percent: rng.random_range(5..30), ..intact }), Kind::Broker, peers),
+        13 => {
+            let bits_per_s = Some(rng.random_range(1..=4) * 500_000);
+            (Action::Degrade(Degradation { bits_per_s, ..intact }), Kind::Broker, peers)
+        }
         _ => (Action::Move, Kind::Laptop, "others"),
     };
     let lasts = Duration::from_millis(rng.random_range(LASTS_MS));

@@ -11,6 +11,8 @@ use super::yaml::{self, Mistake, Source, Time};
 const FAULTS_MAX: usize = 100;
 const DURATION_DEFAULT: Duration = Duration::from_secs(20);
 const FLAP_MIN: Duration = Duration::from_millis(100);
+/// From the least that IPv4 allows (RFC 791) to below the size of the largest packet in a run.
+const MTU_BYTES: std::ops::RangeInclusive<u16> = 68..=1_499;
 
 /// What to do to a deployment.
 #[derive(Clone, Debug, Deserialize)]
@@ -47,6 +49,12 @@ pub(crate) struct Expect {
     pub(crate) sessions_pause: Option<Time>,
     /// Longest pause of a session whose path no fault has hit.
     pub(crate) other_sessions_pause: Option<Time>,
+    /// Most elections.
+    pub(crate) elections: Option<u64>,
+    /// Longest time for which a broker lacks a change that another has applied.
+    pub(crate) lag: Option<Time>,
+    /// Time after which a broker with a fault must neither lead nor open sessions.
+    pub(crate) avoided_within: Option<Time>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -71,6 +79,8 @@ pub(crate) enum Action {
     Corrupt(Damaged),
     FillDisk,
     StallDisk,
+    /// Each sync takes this much longer.
+    SlowDisk(Duration),
     Overload,
     Move,
     /// Drops packets in both directions; with a time, by turns for that long and not for that long.
@@ -79,14 +89,25 @@ pub(crate) enum Action {
     Block,
     /// Drops only the packets that the target sends.
     Mute,
-    Degrade {
-        loss_percent: u8,
-        delay: Duration,
-    },
+    Degrade(Degradation),
+    /// Applies policies of this many bytes.
+    Apply(u64),
     RotateCa,
     Disaster(Disaster),
     /// Stands for this many faults that the seed chooses.
     Random(usize),
+}
+
+/// What happens to the packets in each direction of a link.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct Degradation {
+    pub(crate) loss_percent: u8,
+    pub(crate) delay: Duration,
+    /// A link with a shorter round trip gets this one, before `delay` is added.
+    pub(crate) round_trip: Duration,
+    pub(crate) bits_per_s: Option<u64>,
+    /// Packets of more bytes are dropped, without an ICMP message.
+    pub(crate) mtu: Option<u16>,
 }
 
 /// A fault of all brokers that only an administrator can cure.
@@ -122,12 +143,14 @@ impl Action {
             Self::Corrupt(_) => "corrupt",
             Self::FillDisk => "fill_disk",
             Self::StallDisk => "stall_disk",
+            Self::SlowDisk(_) => "slow_disk",
             Self::Overload => "overload",
             Self::Move => "move",
             Self::Cut(_) => "cut",
             Self::Block => "block",
             Self::Mute => "mute",
-            Self::Degrade { .. } => "degrade",
+            Self::Degrade(_) => "degrade",
+            Self::Apply(_) => "apply",
             Self::Disaster(Disaster::Restore { .. }) => "restore",
             Self::Disaster(Disaster::RollBack) => "roll_back",
             Self::Disaster(Disaster::ClockAhead) => "clock_ahead",
@@ -138,7 +161,7 @@ impl Action {
 
     /// Returns true if it hits the links between two sides, not machines.
     pub(crate) fn is_of_links(self) -> bool {
-        matches!(self, Self::Cut(_) | Self::Block | Self::Mute | Self::Degrade { .. })
+        matches!(self, Self::Cut(_) | Self::Block | Self::Mute | Self::Degrade(_))
     }
 
     pub(crate) fn is_disaster(self) -> bool {
@@ -151,9 +174,12 @@ impl Action {
         match self {
             Self::Kill | Self::PowerOff => (&[Broker, Connector, Receiver], "brokers, connectors and the receiver"),
             Self::Freeze | Self::Restart | Self::Upgrade => (&[Broker, Connector], "brokers and connectors"),
-            Self::Destroy | Self::Corrupt(_) | Self::FillDisk | Self::StallDisk | Self::Overload => {
-                (&[Broker], "brokers")
-            }
+            Self::Destroy
+            | Self::Corrupt(_)
+            | Self::FillDisk
+            | Self::StallDisk
+            | Self::SlowDisk(_)
+            | Self::Overload => (&[Broker], "brokers"),
             Self::Move => (&[Laptop], "laptops"),
             _ => (&[Broker, Connector, Laptop, Receiver], "some of the machines: `others` belongs after `from`"),
         }
@@ -265,6 +291,7 @@ struct Written {
     corrupt: Option<Target>,
     fill_disk: Option<Target>,
     stall_disk: Option<Target>,
+    slow_disk: Option<Target>,
     overload: Option<Target>,
     r#move: Option<Target>,
     cut: Option<Target>,
@@ -275,6 +302,7 @@ struct Written {
     roll_back: Option<Target>,
     clock_ahead: Option<Target>,
     rotate_ca: Option<Target>,
+    apply: Option<Size>,
     random: Option<usize>,
     from: Option<Target>,
     r#for: Option<Time>,
@@ -282,6 +310,10 @@ struct Written {
     every: Option<Time>,
     loss: Option<Percent>,
     delay: Option<Time>,
+    round_trip: Option<Time>,
+    bandwidth: Option<Bandwidth>,
+    mtu: Option<u16>,
+    sync: Option<Time>,
     file: Option<Damaged>,
     renewed: Option<bool>,
 }
@@ -297,6 +329,30 @@ impl<'de> Deserialize<'de> for Percent {
     }
 }
 
+/// Bytes.
+struct Size(u64);
+
+impl<'de> Deserialize<'de> for Size {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        yaml::scalar(deserializer, |text| match yaml::quantity(text, &[("KB", 1_000), ("MB", 1_000_000)]) {
+            Some(bytes @ 1..=100_000_000) => Ok(Self(bytes)),
+            _ => Err(format!("`{text}` is not a size from `1KB` to `100MB`")),
+        })
+    }
+}
+
+/// Bits per second.
+struct Bandwidth(u64);
+
+impl<'de> Deserialize<'de> for Bandwidth {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        yaml::scalar(deserializer, |text| match yaml::quantity(text, &[("kbit/s", 1_000), ("Mbit/s", 1_000_000)]) {
+            Some(bits_per_s @ 64_000..=100_000_000) => Ok(Self(bits_per_s)),
+            _ => Err(format!("`{text}` is not a bandwidth from `64kbit/s` to `100Mbit/s`")),
+        })
+    }
+}
+
 impl<'de> Deserialize<'de> for Fault {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         yaml::mapping::<D, Written, Self>(deserializer, "a fault, such as `kill: leader`")
@@ -307,8 +363,14 @@ impl TryFrom<Written> for Fault {
     type Error = String;
 
     fn try_from(it: Written) -> Result<Self, String> {
-        let loss_percent = it.loss.as_ref().map_or(0, |loss| loss.0);
-        let degrade = Action::Degrade { loss_percent, delay: it.delay.map_or(Duration::ZERO, |delay| delay.0) };
+        let or_zero = |time: Option<Time>| time.map_or(Duration::ZERO, |time| time.0);
+        let degrade = Action::Degrade(Degradation {
+            loss_percent: it.loss.as_ref().map_or(0, |loss| loss.0),
+            delay: or_zero(it.delay),
+            round_trip: or_zero(it.round_trip),
+            bits_per_s: it.bandwidth.as_ref().map(|bandwidth| bandwidth.0),
+            mtu: it.mtu,
+        });
         let actions = [
             (Action::Kill, it.kill),
             (Action::Freeze, it.freeze),
@@ -319,6 +381,7 @@ impl TryFrom<Written> for Fault {
             (Action::Corrupt(it.file.unwrap_or(Damaged::Log)), it.corrupt),
             (Action::FillDisk, it.fill_disk),
             (Action::StallDisk, it.stall_disk),
+            (Action::SlowDisk(or_zero(it.sync)), it.slow_disk),
             (Action::Overload, it.overload),
             (Action::Move, it.r#move),
             (Action::Cut(it.every.map(|every| every.0)), it.cut),
@@ -329,6 +392,7 @@ impl TryFrom<Written> for Fault {
             (Action::Disaster(Disaster::Restore { is_renewed: it.renewed == Some(true) }), it.restore),
             (Action::Disaster(Disaster::RollBack), it.roll_back),
             (Action::Disaster(Disaster::ClockAhead), it.clock_ahead),
+            (Action::Apply(it.apply.as_ref().map_or(0, |size| size.0)), it.apply.map(|_| Target::of("brokers"))),
             (Action::Random(it.random.unwrap_or(0)), it.random.map(|_| Target::of("brokers"))),
         ];
         let keys = actions.each_ref().map(|(action, _)| action.key()).join(", ");
@@ -336,23 +400,33 @@ impl TryFrom<Written> for Fault {
         let (Some((action, target)), None) = (given.next(), given.next()) else {
             return Err(format!("a fault needs exactly one of {keys}"));
         };
-        let is_degrade = matches!(action, Action::Degrade { .. });
+        let is_degrade = matches!(action, Action::Degrade(_));
         for (field, is_given, applies) in [
             ("from", it.from.is_some(), action.is_of_links()),
             ("every", it.every.is_some(), matches!(action, Action::Cut(_))),
             ("loss", it.loss.is_some(), is_degrade),
             ("delay", it.delay.is_some(), is_degrade),
+            ("round_trip", it.round_trip.is_some(), is_degrade),
+            ("bandwidth", it.bandwidth.is_some(), is_degrade),
+            ("mtu", it.mtu.is_some(), is_degrade),
+            ("sync", it.sync.is_some(), matches!(action, Action::SlowDisk(_))),
             ("file", it.file.is_some(), matches!(action, Action::Corrupt(_))),
             ("renewed", it.renewed.is_some(), matches!(action, Action::Disaster(Disaster::Restore { .. }))),
-            ("for", it.r#for.is_some(), !matches!(action, Action::Restart | Action::Upgrade)),
+            ("for", it.r#for.is_some(), !matches!(action, Action::Restart | Action::Upgrade | Action::Apply(_))),
         ] {
             if is_given && !applies {
                 return Err(format!("`{field}` does not apply to `{}`", action.key()));
             }
         }
         match action {
-            Action::Degrade { loss_percent: 0, delay: Duration::ZERO } => {
-                return Err("`degrade` needs `loss` or `delay`".to_owned());
+            Action::Degrade(degradation) if degradation == Degradation::default() => {
+                return Err("`degrade` needs `loss`, `delay`, `round_trip`, `bandwidth` or `mtu`".to_owned());
+            }
+            Action::Degrade(Degradation { mtu: Some(mtu), .. }) if !MTU_BYTES.contains(&mtu) => {
+                return Err(format!("`mtu` must be from {} to {} bytes", MTU_BYTES.start(), MTU_BYTES.end()));
+            }
+            Action::SlowDisk(Duration::ZERO) => {
+                return Err("`slow_disk` needs a time, such as `sync: 400ms`".to_owned());
             }
             Action::Cut(Some(every)) if every < FLAP_MIN => return Err("`every` must be at least 100ms".to_owned()),
             Action::Random(count) if !(1..=FAULTS_MAX).contains(&count) => {

@@ -27,6 +27,15 @@ fn a_mistake_in_a_scenario_names_its_line() {
         ("roll_back: brokers", "cannot be combined"),
         ("{clock_ahead: brokers, renewed: true}", "`renewed` does not apply"),
         ("upgrade: brokers", "`released`"),
+        ("degrade: leader", "`degrade` needs"),
+        ("{degrade: leader, bandwidth: 1MB/s}", "not a bandwidth"),
+        ("{degrade: leader, bandwidth: 0kbit/s}", "not a bandwidth"),
+        ("{degrade: leader, mtu: 1500}", "from 68 to 1499"),
+        ("{cut: leader, mtu: 1200}", "`mtu` does not apply"),
+        ("slow_disk: leader", "`sync: 400ms`"),
+        ("{slow_disk: laptop, sync: 1s}", "only on brokers"),
+        ("apply: 900", "not a size"),
+        ("{apply: 1MB, for: 5s}", "`for` does not apply"),
     ] {
         let text = format!("# first\nfaults:\n  - freeze: follower\n  - {fault}\n  - freeze: leader\n");
         let said = Scenario::parse("own.yaml", &text, &deployment()).unwrap_err().to_string();

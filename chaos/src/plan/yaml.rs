@@ -108,6 +108,13 @@ pub(super) fn scalar<'de, D: Deserializer<'de>, T>(
     deserializer.deserialize_str(Parsing(parse))
 }
 
+/// A whole number times the value of the unit that follows it.
+pub(super) fn quantity(text: &str, units: &[(&str, u64)]) -> Option<u64> {
+    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit())?);
+    let (_, value) = units.iter().find(|(name, _)| *name == unit)?;
+    Some(number.parse::<u64>().ok()?.saturating_mul(*value))
+}
+
 /// A duration with its unit: `250ms`, `20s`, `2m`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Time(pub(crate) Duration);
@@ -121,12 +128,10 @@ impl Time {
 impl<'de> Deserialize<'de> for Time {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         scalar(deserializer, |text| {
-            let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
-            let unit_ms = [("ms", 1), ("s", 1_000), ("m", 60_000)].into_iter().find(|(name, _)| *name == unit);
-            let (Ok(number), Some((_, unit_ms))) = (number.parse::<u64>(), unit_ms) else {
+            let Some(ms) = quantity(text, &[("ms", 1), ("s", 1_000), ("m", 60_000)]) else {
                 return Err(format!("`{text}` is not a valid duration: expected a whole number with `ms`, `s` or `m`"));
             };
-            let time = Duration::from_millis(number.saturating_mul(unit_ms));
+            let time = Duration::from_millis(ms);
             if time > DURATION_MAX { Err(format!("`{text}` is longer than an hour")) } else { Ok(Self(time)) }
         })
     }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::judge;
 use crate::observed::{Asked, Ending, Injected, Observed, PAUSE_MS_MIN, seconds};
-use crate::plan::{Action, Deployment, Kind};
+use crate::plan::{Action, Degradation, Deployment, Kind};
 
 /// A request that takes this much longer than usual is slow.
 const SLOW_MS: u64 = 1_000;
@@ -38,9 +38,9 @@ pub(crate) fn describe(deployment: &Deployment, fault: &Injected) -> String {
     };
     match fault.action {
         Action::Cut(Some(every)) => format!("partition {hit} from {from}, every {}", seconds(every.as_millis() as u64)),
-        Action::Degrade { loss_percent, delay } => {
-            format!("drop {loss_percent} % of packets and add {} ms between {hit} and {from}", delay.as_millis())
-        }
+        Action::Degrade(degradation) => format!("{} between {hit} and {from}", effects(degradation)),
+        Action::Apply(bytes) => format!("apply {} KB of policies", bytes / 1_000),
+        Action::SlowDisk(delay) => format!("add {} ms to each sync of {hit}", delay.as_millis()),
         Action::Block => format!("block connections from {hit} to {from}"),
         Action::Mute => format!("drop packets from {hit} to {from}"),
         Action::Cut(None) => format!("partition {hit} from {from}"),
@@ -49,6 +49,17 @@ pub(crate) fn describe(deployment: &Deployment, fault: &Injected) -> String {
         Action::StallDisk => format!("stall the disk of {hit}"),
         action => format!("{} {hit}", action.key().replace('_', " ")),
     }
+}
+
+fn effects(Degradation { loss_percent, delay, round_trip, bits_per_s, mtu }: Degradation) -> String {
+    let effects = [
+        (loss_percent > 0).then(|| format!("drop {loss_percent} % of packets")),
+        mtu.map(|mtu| format!("drop packets over {mtu} bytes")),
+        bits_per_s.map(|bits_per_s| format!("limit bandwidth to {} kbit/s", bits_per_s / 1_000)),
+        (!round_trip.is_zero()).then(|| format!("raise the round trip to {} ms", round_trip.as_millis())),
+        (!delay.is_zero()).then(|| format!("add {} ms", delay.as_millis())),
+    ];
+    effects.into_iter().flatten().collect::<Vec<_>>().join(" and ")
 }
 
 pub(super) fn lanes(deployment: &Deployment, observed: &Observed) -> Vec<Lane> {
