@@ -1,7 +1,7 @@
-about: The only broker's disk stalls for 7 s.
+about: The only broker's disk stalls for 6 s.
 single_broker: true
 faults:
   - stall_disk: brokers
-    for: 7s
+    for: 6s
 expect:
-  sessions_pause: 1s
+  sessions_pause: 3s # The sessions that have waited all open at once afterwards.

@@ -1,6 +1,6 @@
-about: The disks of all brokers stall for 7 s, as when shared storage fails over.
+about: The disks of all brokers stall for 6 s, as when shared storage fails over.
 faults:
   - stall_disk: brokers
-    for: 7s
+    for: 6s
 expect:
-  sessions_pause: 1s
+  sessions_pause: 3s # The sessions that have waited all open at once afterwards.

@@ -74,11 +74,15 @@ impl Clock for ShiftedClock {
 
 /// Cluster time is left alone while it is at most this far ahead of a new entry.
 const AHEAD_MS_MAX: u64 = 1_000;
+/// An entry may be this late because of a thin link or a slow disk.
+const LATE_MS_MAX: u64 = 300_000;
 
 /// Cluster time as this broker estimates it: the time of the last applied entry plus the time elapsed since.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ClusterTime {
     entry_ms: u64,
+    /// The estimate when that entry was applied; later than the entry if it took time to arrive.
+    base_ms: u64,
     at_boottime_ms: u64,
     /// Lower bound: time goes back only on request, and stands still if this machine's clock was ahead.
     floor_ms: u64,
@@ -88,30 +92,38 @@ pub(crate) struct ClusterTime {
 
 impl ClusterTime {
     pub(crate) fn applied(&mut self, entry_ms: u64, clock: &dyn Clock, of_this_boot: bool) {
-        let now_ms = self.now_ms(clock);
+        let boottime_ms = clock.boottime_ms();
         if self.of_this_boot {
-            // Entries take time to arrive, and their timestamps do not advance while the voters' clocks are behind.
-            let is_near = now_ms > self.floor_ms && (entry_ms..=entry_ms + AHEAD_MS_MAX).contains(&now_ms);
-            if entry_ms <= self.entry_ms || is_near {
+            // Timestamps do not advance while the voters' clocks are behind.
+            if entry_ms <= self.entry_ms {
                 return;
             }
-            self.floor_ms = now_ms;
+            let elapsed_ms = boottime_ms.saturating_sub(self.at_boottime_ms);
+            let estimate_ms = self.base_ms + elapsed_ms;
+            self.floor_ms = self.floor_ms.max(estimate_ms);
+            // A late entry looks like a fast clock, so time yields only as much as a clock can have gained.
+            self.base_ms = match estimate_ms.saturating_sub(entry_ms) {
+                ..=AHEAD_MS_MAX => estimate_ms.max(entry_ms),
+                ..=LATE_MS_MAX => estimate_ms - (elapsed_ms / 9).min(AHEAD_MS_MAX),
+                _ => entry_ms,
+            };
         } else {
             self.floor_ms = self.floor_ms.max(self.entry_ms);
+            self.base_ms = entry_ms;
         }
         self.entry_ms = entry_ms;
-        self.at_boottime_ms = clock.boottime_ms();
+        self.at_boottime_ms = boottime_ms;
         self.of_this_boot |= of_this_boot;
     }
 
     /// Continues from an entry that has taken time back.
     pub(crate) fn rewind(&mut self, entry_ms: u64, clock: &dyn Clock) {
-        *self = Self { entry_ms, at_boottime_ms: clock.boottime_ms(), floor_ms: 0, of_this_boot: self.of_this_boot };
+        *self = Self { entry_ms, base_ms: entry_ms, at_boottime_ms: clock.boottime_ms(), floor_ms: 0, ..*self };
     }
 
     pub(crate) fn now_ms(&self, clock: &dyn Clock) -> u64 {
         let now_ms = if self.of_this_boot {
-            self.entry_ms + clock.boottime_ms().saturating_sub(self.at_boottime_ms)
+            self.base_ms + clock.boottime_ms().saturating_sub(self.at_boottime_ms)
         } else {
             self.entry_ms.max(clock.wall_ms())
         };
@@ -177,25 +189,43 @@ mod tests {
         let at = |boottime_ms| clock.boottime.store(boottime_ms, Ordering::SeqCst);
         let mut time = ClusterTime::default();
         time.applied(2_000, &clock, true);
-        at(10_000);
+        at(1_000_000);
         time.applied(4_000, &clock, true);
-        assert_eq!(time.now_ms(&clock), 12_000);
-        at(17_000);
-        assert_eq!(time.now_ms(&clock), 12_000, "4,000 plus the time elapsed since is less");
-        at(19_000);
-        assert_eq!(time.now_ms(&clock), 13_000);
-        at(30_000);
+        assert_eq!(time.now_ms(&clock), 1_002_000);
+        at(1_997_000);
+        assert_eq!(time.now_ms(&clock), 1_002_000, "4,000 plus the time elapsed since is less");
+        at(1_999_000);
+        assert_eq!(time.now_ms(&clock), 1_003_000);
+        at(3_000_000);
         time.applied(4_000, &clock, true);
-        at(31_000);
-        assert_eq!(time.now_ms(&clock), 25_000, "nothing lives longer because the voters' clocks were set back");
+        at(3_001_000);
+        assert_eq!(time.now_ms(&clock), 2_005_000, "nothing lives longer because the voters' clocks were set back");
         // Entries that it missed while it was cut off.
-        at(100_000);
-        time.applied(50_000, &clock, true);
-        time.applied(93_500, &clock, true);
-        at(101_500);
-        assert_eq!(time.now_ms(&clock), 95_000);
+        at(10_000_000);
+        time.applied(5_000_000, &clock, true);
+        time.applied(9_003_500, &clock, true);
+        at(10_001_500);
+        assert_eq!(time.now_ms(&clock), 9_005_000);
         time.rewind(500, &clock);
-        at(102_000);
+        at(10_002_000);
         assert_eq!(time.now_ms(&clock), 1_000);
+    }
+
+    #[test]
+    fn late_entries_hardly_hold_time_up_and_a_fast_clock_stays_near_the_entries() {
+        let clock = Manual::default();
+        let at = |boottime_ms| clock.boottime.store(boottime_ms, Ordering::SeqCst);
+        let mut time = ClusterTime::default();
+        time.applied(1, &clock, true);
+        at(600_000);
+        // A large entry took a minute, and others queued behind it.
+        (540_000..540_500).for_each(|entry_ms| time.applied(entry_ms, &clock, true));
+        at(605_000);
+        assert_eq!(time.now_ms(&clock), 604_001);
+        for second in 0..1_000 {
+            at(605_000 + second * 1_100);
+            time.applied(605_000 + second * 1_000, &clock, true);
+            assert!(time.now_ms(&clock) <= 605_000 + second * 1_000 + 1_200, "after {second} s");
+        }
     }
 }
