@@ -135,7 +135,9 @@ impl Core {
     /// Returns true if this broker's disk is slow, and another broker's is known to be faster.
     pub(crate) fn has_faster_disk(&self, node: u64) -> bool {
         let Some(slow) = self.disks.slow() else { return false };
-        self.condition_of(node).is_some_and(|theirs| theirs < Condition::of(Some(slow.sync_ms), false))
+        // An older build does not say whether it can write, and exits after a short stall.
+        self.reported_by(node, |it| it.synced_ms_ago.is_some()) == Some(true)
+            && self.condition_of(node).is_some_and(|theirs| theirs < Condition::of(Some(slow.sync_ms), false))
     }
 
     /// The voter that should lead instead of this broker, because it can write better.

@@ -26,7 +26,7 @@ impl Links {
         self.peers.lock().entry(node).or_default().clone()
     }
 
-    /// Returns true if this broker leads, but no majority of the voters answers it. It then sends no appends: they
+    /// Returns true if this broker leads, but its log cannot reach a majority. It then sends no appends: they
     /// would keep the followers that it still reaches from electing another leader.
     pub(crate) fn is_cut_off(&self) -> bool {
         self.is_cut_off.load(Ordering::Relaxed)
@@ -66,6 +66,8 @@ struct Observed {
     round_trips: VecDeque<Duration>,
     stalls: u32,
     stalled_at: Option<Instant>,
+    /// Stalls since the connection for the log last answered.
+    stalls_in_a_row: u32,
 }
 
 impl PeerLink {
@@ -106,6 +108,16 @@ impl PeerLink {
         let mut observed = self.0.lock();
         observed.stalls = stalls;
         observed.stalled_at = Some(Instant::now());
+        observed.stalls_in_a_row += 1;
+    }
+
+    pub(crate) fn note_log_answered(&self) {
+        self.0.lock().stalls_in_a_row = 0;
+    }
+
+    /// Returns false if the connection for the log has stalled, and so has the one that replaced it.
+    pub(crate) fn carries_log(&self) -> bool {
+        self.0.lock().stalls_in_a_row < 2
     }
 
     /// Returns true if the broker has answered this recently on a connection that takes this way.

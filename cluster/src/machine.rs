@@ -133,7 +133,19 @@ impl Machine {
         let apply = move || {
             drop(over);
             let mut changes = Changes::default();
+            let deciding = Instant::now();
             let done = applied.batch(entries, &mut changes, &published, &fatal)?;
+            // Waiting for the disk does not count: it has its own finding.
+            let apply_ms = deciding.elapsed().as_millis() as u64;
+            if apply_ms >= trial::BUDGET_MS_MIN {
+                tracing::warn!(
+                    code = "SE0106",
+                    apply_ms,
+                    index = done.last_index,
+                    "applying committed entries was slow"
+                );
+                published.noticed.event(Cause::SlowApplyMs(apply_ms));
+            }
             let Changes { rows, journal, journal_marks, compact_journal_upto, .. } = changes;
             let batch = ApplyBatch { rows, journal, journal_marks, meta: applied.meta() };
             store.write_later(batch).map_err(io::Error::other)?;
@@ -144,11 +156,6 @@ impl Machine {
         };
         let (state, applied, done) = self.worker.run(apply).await?;
         self.applied = applied;
-        let apply_ms = begun.elapsed().as_millis() as u64;
-        if apply_ms >= trial::BUDGET_MS_MIN {
-            tracing::warn!(code = "SE0106", apply_ms, index = done.last_index, "applying committed entries was slow");
-            self.published.noticed.event(Cause::SlowApplyMs(apply_ms));
-        }
         let last = (state.clone(), done.events.clone());
         self.published_last[1] = std::mem::replace(&mut self.published_last[0], last);
         self.published.advance(state, done.last_index, done.events, done.hashes).await;

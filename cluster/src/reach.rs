@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::core::Core;
 use crate::detour;
 use crate::dial::Purpose;
-use crate::links::Way;
+use crate::links::{PeerLink, Way};
 use crate::watched::SILENCE_MAX;
 
 const PING_INTERVAL: Duration = Duration::from_secs(1);
@@ -57,13 +57,17 @@ async fn check_heartbeats(core: Arc<Core>, peer: u64) {
 /// A link that drops large packets passes heartbeats, but neither entries nor a new connection's certificates.
 async fn check_log(core: Arc<Core>, peer: u64, waiting: Arc<Mutex<BTreeSet<u64>>>) {
     let begun = Instant::now();
-    // A broker that is stopped or restarting refuses at once; only a timeout takes this long.
-    let has_timed_out = matches!(ping(&core, peer, Purpose::Log).await, Some(Err(_))) && begun.elapsed() >= STALL_MIN;
+    let answer = ping(&core, peer, Purpose::Log).await;
     waiting.lock().remove(&peer);
     let link = core.dialer.links().to(peer);
-    if has_timed_out && link.answered_on(Way::Direct, STALL_MIN) {
-        link.note_stall();
-        detour::search(core, peer).await;
+    match answer {
+        Some(Ok(())) => link.note_log_answered(),
+        // A broker that is stopped or restarting refuses at once; only a timeout takes this long.
+        Some(Err(_)) if begun.elapsed() >= STALL_MIN && link.answered_on(Way::Direct, STALL_MIN) => {
+            link.note_stall();
+            detour::search(core, peer).await;
+        }
+        _ => {}
     }
 }
 
@@ -79,7 +83,9 @@ pub(crate) fn check_majority(core: &Core) {
     let links = core.dialer.links();
     // By then a follower that hears nothing has begun an election.
     let within = Duration::from_millis(2 * core.preset.election_ms().1);
-    let answers = |node: &&u64| **node == core.node || links.to(**node).answered(within);
+    // Heartbeats alone would renew every lease, while no revocation can be committed.
+    let works = |link: Arc<PeerLink>| link.answered(within) && link.carries_log();
+    let answers = |node: &&u64| **node == core.node || works(links.to(**node));
     let lacks_majority = |voters: &BTreeSet<u64>| voters.iter().filter(answers).count() * 2 <= voters.len();
     let membership = core.metrics().membership_config;
     links.set_cut_off(core.leads() && membership.membership().get_joint_config().iter().any(lacks_majority));

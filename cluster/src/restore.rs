@@ -176,15 +176,14 @@ impl Source {
         let majority = |config: &BTreeSet<u64>| config.intersection(&voters).count() > config.len() / 2;
         let configs = membership.get_joint_config();
         // A broker with another build may have applied and acknowledged what is left out here.
-        let has_applied = |survivor: &Survivor| {
-            left_out.first().is_some_and(|first| {
-                survivor.unusable.is_none() && at_rest::written(&survivor.path) >= Some(first.index)
-            })
+        let nobody_applied = |first: &LeftOut| {
+            let has_applied = |it: &Survivor| it.unusable.is_none() && at_rest::written(&it.path) >= Some(first.index);
+            configs.iter().all(|config| config.is_subset(&voters)) && !survivors.iter().any(has_applied)
         };
         let whole = !configs.is_empty()
             && configs.iter().all(majority)
             && state.rolled_back_ms().is_none()
-            && !survivors.iter().any(has_applied);
+            && left_out.first().is_none_or(nobody_applied);
         Ok((Self { state, last, whole, left_out }.of_a_cluster()?, survivors))
     }
 

@@ -7,6 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use selvedge_domain::command::UserChange;
 use selvedge_domain::rows::Idempotency;
 use selvedge_domain::{Body, Changes, Command, Outcome, Rejected, RejectedCode, State};
 use selvedge_proto::peer as wire;
@@ -127,6 +128,11 @@ fn is_exempt(body: &Body) -> bool {
     match body {
         Body::Disable(change) => change.disabled,
         Body::ReplaceUser(change) => !change.fields.active,
+        Body::ChangeGroup(change) => change.add.is_empty() && change.members.iter().all(|it| it.ids.is_empty()),
+        Body::ChangeUser(user) => match &user.change {
+            Some(UserChange::Groups(groups)) => groups.add.is_empty(),
+            change => matches!(change, Some(UserChange::Delete(()) | UserChange::Reset(_))),
+        },
         _ => matches!(
             body,
             Body::Revoke(_)
@@ -137,6 +143,7 @@ fn is_exempt(body: &Body) -> bool {
                 | Body::RemoveBroker(_)
                 | Body::RecoverFromTheft(_)
                 | Body::DeleteUser(_)
+                | Body::DeleteGroup(_)
                 | Body::SignOutUser(_)
                 | Body::LogOut(_)
                 | Body::LogOutBrowser(_)
@@ -174,11 +181,20 @@ pub(crate) fn kind_of(body: &Body) -> String {
 
 #[cfg(test)]
 mod tests {
-    use selvedge_domain::Actor;
-    use selvedge_domain::command::DrainBroker;
+    use selvedge_domain::command::{ChangeGroup, DrainBroker, GroupMembers};
+    use selvedge_domain::{Actor, Id};
 
     use super::*;
     use crate::clock::SystemClock;
+
+    #[test]
+    fn leaving_a_group_has_no_budget_and_joining_one_has() {
+        let ids = vec![Id::new(1, 2)];
+        let change = ChangeGroup { remove: ids.clone(), ..ChangeGroup::default() };
+        assert!(is_exempt(&Body::ChangeGroup(change.clone())));
+        assert!(!is_exempt(&Body::ChangeGroup(ChangeGroup { add: ids.clone(), ..change.clone() })));
+        assert!(!is_exempt(&Body::ChangeGroup(ChangeGroup { members: Some(GroupMembers { ids }), ..change })));
+    }
 
     #[test]
     fn a_panic_is_a_verdict() {

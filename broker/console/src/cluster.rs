@@ -68,6 +68,7 @@ pub(super) async fn page(State(_): State<Arc<Context>>, visitor: Visitor) -> Res
     let title = match (leader, down) {
         (None, _) => "The cluster has no leader and is read-only".to_owned(),
         (Some(leader), 0) => format!("{}, led by {leader}", count(rows.len(), "broker")),
+        (Some(_), 1) => format!("1 of {} needs attention", count(rows.len(), "broker")),
         (Some(_), down) => format!("{} of {} need attention", down, count(rows.len(), "broker")),
     };
     let version = match told.version_next {
@@ -92,7 +93,7 @@ pub(super) async fn page(State(_): State<Arc<Context>>, visitor: Visitor) -> Res
 impl Row {
     fn new(broker: &BrokerView, may_manage: bool) -> Self {
         let (lag, contact) = (broker.lag_entries.unwrap_or(0), broker.last_contact_ms.unwrap_or(0));
-        let is_silent = broker.sessions.is_none();
+        let is_silent = broker.sessions.is_none() || broker.is_silent();
         let (state, is_down) = if is_silent {
             ("Unreachable".to_owned(), true)
         } else if broker.has_lease == Some(false) {

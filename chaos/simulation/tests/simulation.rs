@@ -130,8 +130,10 @@ fn add(mut a: Counts, b: &Counts) -> Counts {
 }
 
 /// Finds a seed that reports a planted bug as a violation of `invariant`, starting with one that is known to. Any change
-/// to the brokers' messages changes all runs, so the other seeds follow.
+/// to the brokers' messages changes all runs, so the other seeds follow. `SELVEDGE_SEED` starts with another one: in some
+/// runs a planted bug trips one of Raft's assertions first, which aborts the test.
 fn find(bug: Bug, invariant: &str, known_seed: u64, faults_ms: u64) {
+    let known_seed = if std::env::var_os("SELVEDGE_SEED").is_some() { seeds()[0] } else { known_seed };
     for seed in (known_seed..=SEEDS_PER_BUG).chain(1..known_seed) {
         if let Some(found) =
             sim::run_for(seed, bug, faults_ms).violations.iter().find(|found| found.contains(invariant))

@@ -22,6 +22,7 @@ pub const SCENARIOS: &[(&str, &str)] = scenarios![
     "flapping-link",
     "packet-loss",
     "large-packets-dropped",
+    "leader-loses-large-packets",
     "thin-link-catch-up",
     "thin-links-large-change",
     "frozen-broker",

@@ -20,12 +20,17 @@ pub fn in_directory(path: &Path, earlier: &State) -> Result<Beyond, Error> {
     if let Some(pid) = inspect::holder(path) {
         return Err(Error::InUse { path: path.to_owned(), pid });
     }
-    let (later, ..) = replayed(path)?;
+    let (later, _, _, left_out) = replayed(path)?;
     let id = |state: &State| state.cluster().map(|row| hex::encode(row.cluster_id)).unwrap_or_default();
     if id(&later) != id(earlier) {
         return Err(Error::OtherCluster { path: path.to_owned(), found: id(&later), expected: id(earlier) });
     }
-    Ok(between(earlier, &later))
+    let mut beyond = between(earlier, &later);
+    beyond.lost.extend(left_out.iter().map(|it| {
+        let text = format!("a `{}` by {} in log entry {}, which crashes this build", it.command, it.actor, it.index);
+        (later.position(), text)
+    }));
+    Ok(beyond)
 }
 
 /// Returns what was revoked between two states of one cluster.

@@ -169,6 +169,21 @@ fn a_link_that_loses_large_packets_is_named_and_avoided() {
 }
 
 #[test]
+fn a_leader_whose_large_packets_reach_nobody_is_replaced() {
+    simulate(async {
+        let setup = wan();
+        let [leader, one, two] = three(&setup).await;
+        for other in [&one, &two] {
+            setup.network.shape(leader.node, other.node, Shape { packet_bytes_max: 1_400, ..Shape::FAST });
+        }
+        let write = tokio::time::timeout(Duration::from_secs(2), write_users(&leader, 3));
+        assert!(write.await.is_err(), "no follower can get the entries");
+        until("another broker leads", || one.cluster.leads() || two.cluster.leads()).await;
+        one.create_token("after").await.unwrap();
+    });
+}
+
+#[test]
 fn survivors_that_are_650_ms_apart_keep_working_and_say_so() {
     simulate(async {
         let setup = wan();

@@ -39,8 +39,9 @@ const SUFFIXES: [&str; 25] = [
     "_watchers",
 ];
 /// Gauges without a unit.
-const BARE: [&str; 7] = [
+const BARE: [&str; 8] = [
     "selvedge_audit_unwritable",
+    "selvedge_cluster_disk_slow",
     "selvedge_cluster_peer_detours",
     "selvedge_cluster_term",
     "selvedge_edge_tickets",

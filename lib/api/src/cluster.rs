@@ -115,6 +115,13 @@ pub struct BrokerView {
     pub joined_ms: u64,
 }
 
+impl BrokerView {
+    /// Returns true if the broker has not answered for over five seconds.
+    pub fn is_silent(&self) -> bool {
+        self.last_contact_ms.is_some_and(|ms| ms > 5_000)
+    }
+}
+
 /// Cluster-wide settings. Absent fields stay as they are.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]

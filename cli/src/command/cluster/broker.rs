@@ -14,9 +14,6 @@ use crate::command::people::keys::Kind;
 use crate::lookup::Show;
 use crate::output;
 
-/// Without contact for this long, a broker counts as not responding. The longest heartbeat interval is half a second.
-const SILENT_MS: u64 = 5_000;
-
 #[derive(Debug, clap::Args)]
 #[command(arg_required_else_help = true)]
 pub struct Args {
@@ -91,11 +88,10 @@ pub(crate) fn table(view: &ClusterView) -> anyhow::Result<()> {
     let rows = view.brokers.iter().map(|row| {
         let raft = if row.leader { "leader" } else { &row.raft };
         let lag = if row.leader { Some(0) } else { row.lag_entries };
-        let is_silent = row.last_contact_ms.is_some_and(|ms| ms > SILENT_MS);
         let state = match (row.removed, row.draining) {
             (true, _) => "removed",
             _ if row.raft == "none" => "not joined",
-            _ if is_silent => "not responding",
+            _ if row.is_silent() => "not responding",
             _ if row.has_lease == Some(false) => "no lease",
             (_, true) => "draining",
             _ => "serving",
