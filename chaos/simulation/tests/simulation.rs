@@ -147,7 +147,7 @@ fn find(bug: Bug, invariant: &str, known_seed: u64, faults_ms: u64) {
 
 #[test]
 fn a_disk_that_lies_about_its_syncs_is_found() {
-    find(Bug::LogIsNotSynced, "", 2, sim::SAFETY_MS);
+    find(Bug::LogIsNotSynced, "", 3, sim::SAFETY_MS);
 }
 
 #[test]
