@@ -103,8 +103,8 @@ impl ClusterTime {
             self.floor_ms = self.floor_ms.max(estimate_ms);
             // A late entry looks like a fast clock, so time yields only as much as a clock can have gained.
             self.base_ms = match estimate_ms.saturating_sub(entry_ms) {
-                ..=AHEAD_MS_MAX => estimate_ms.max(entry_ms),
-                ..=LATE_MS_MAX => estimate_ms - (elapsed_ms / 9).min(AHEAD_MS_MAX),
+                ahead_ms if ahead_ms <= AHEAD_MS_MAX => estimate_ms.max(entry_ms),
+                ahead_ms if ahead_ms <= LATE_MS_MAX => estimate_ms - (elapsed_ms / 9).min(AHEAD_MS_MAX),
                 _ => entry_ms,
             };
         } else {
