@@ -7,9 +7,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use selvedge_domain::command::UserChange;
-use selvedge_domain::rows::Idempotency;
-use selvedge_domain::{Body, Changes, Command, Outcome, Rejected, RejectedCode, State};
+use selvedge_domain::command::{Apply, UserChange};
+use selvedge_domain::rows::{Idempotency, Policy};
+use selvedge_domain::spec::Object;
+use selvedge_domain::state::IndexKey;
+use selvedge_domain::{Body, Changes, Command, Event, Outcome, Rejected, RejectedCode, State};
 use selvedge_proto::peer as wire;
 use selvedge_types::span;
 
@@ -110,25 +112,30 @@ impl Core {
 
 fn judge(state: &State, now_ms: u64, command: &Command, clock: &dyn Clock) -> Verdict {
     let begun = clock.thread_cpu_time();
-    let outcomes = apply(&mut state.clone(), now_ms, std::slice::from_ref(command), &mut Changes::default());
+    let mut after = state.clone();
+    let mut changes = Changes::default();
+    let outcomes = apply(&mut after, now_ms, std::slice::from_ref(command), &mut changes);
     let cpu = clock.thread_cpu_time().saturating_sub(begun);
     ::metrics::histogram!(TRIAL_SECONDS).record(cpu);
     let cpu_ms = cpu.as_millis() as u64;
     let budget_ms = state.cluster().map_or(0, |cluster| cluster.lease_ms / 4 * 3).max(BUDGET_MS_MIN);
     match outcomes.map(|mut outcomes| outcomes.pop()) {
         Err(panic) => Verdict::Panicked(panic),
-        Ok(_) if cpu_ms > budget_ms && !is_exempt(&command.body) => Verdict::TooSlow { cpu_ms, budget_ms },
+        Ok(_) if cpu_ms > budget_ms && !is_exempt(&command.body, &after, &changes) => {
+            Verdict::TooSlow { cpu_ms, budget_ms }
+        }
         Ok(Some(Outcome::Refused(rejected))) => Verdict::Rejected(rejected),
         Ok(_) => Verdict::Passed,
     }
 }
 
 /// Returns true for commands that only take access away, and for finalising: none of them can be split.
-fn is_exempt(body: &Body) -> bool {
+fn is_exempt(body: &Body, after: &State, changes: &Changes) -> bool {
     match body {
         Body::Disable(change) => change.disabled,
         Body::ReplaceUser(change) => !change.fields.active,
-        Body::ChangeGroup(change) => change.add.is_empty() && change.members.iter().all(|it| it.ids.is_empty()),
+        Body::ChangeGroup(_) => !adds_members(changes),
+        Body::Apply(change) => restricts_one_object(change, after, changes),
         Body::ChangeUser(user) => match &user.change {
             Some(UserChange::Groups(groups)) => groups.add.is_empty(),
             change => matches!(change, Some(UserChange::Delete(()) | UserChange::Reset(_))),
@@ -153,6 +160,25 @@ fn is_exempt(body: &Body) -> bool {
                 | Body::RaiseMinVersion(_)
         ),
     }
+}
+
+/// A larger transaction can be split, and an exemption would let a team lead pause the cluster with thousands of denies.
+fn restricts_one_object(change: &Apply, after: &State, changes: &Changes) -> bool {
+    match (&change.puts[..], &change.deletes[..], &change.edits[..]) {
+        ([], [_], []) => true,
+        ([], [], [edit]) => edit.disabled == Some(true) && edit.new_name.is_none(),
+        ([put], [], []) => match &put.object {
+            Some(Object::Policy(it)) => after.find::<Policy>(IndexKey::name(&it.name)).is_some_and(|it| it.is_deny()),
+            Some(Object::Group(it)) => it.renamed_from.is_empty() && !adds_members(changes),
+            _ => false,
+        },
+        _ => false,
+    }
+}
+
+/// A command that replaces a group's members does not say who is new; its events do.
+fn adds_members(changes: &Changes) -> bool {
+    changes.events.iter().any(|it| matches!(&it.event, Some(Event::MembersChanged(it)) if !it.added.is_empty()))
 }
 
 /// Applies commands.
@@ -181,19 +207,82 @@ pub(crate) fn kind_of(body: &Body) -> String {
 
 #[cfg(test)]
 mod tests {
-    use selvedge_domain::command::{ChangeGroup, DrainBroker, GroupMembers};
-    use selvedge_domain::{Actor, Id};
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    use selvedge_domain::Actor;
+    use selvedge_domain::command::{ChangeGroup, DrainBroker, GroupFields, GroupMembers};
+    use selvedge_domain::spec::{Edit, Key, Kind};
+    use selvedge_domain::testing::{self, NODE, Replica};
 
     use super::*;
     use crate::clock::SystemClock;
 
+    /// Every trial takes a minute of CPU time.
+    #[derive(Default)]
+    struct SlowCpu(AtomicU64);
+
+    impl Clock for SlowCpu {
+        fn wall_ms(&self) -> u64 {
+            0
+        }
+
+        fn boottime_ms(&self) -> u64 {
+            0
+        }
+
+        fn thread_cpu_time(&self) -> Duration {
+            Duration::from_secs(self.0.fetch_add(60, Ordering::Relaxed))
+        }
+    }
+
+    fn passes_when_slow(replica: &Replica, actor: Actor, body: Body) -> bool {
+        let command = Command::new(actor, NODE, None, body);
+        replica.state.check(replica.now_ms, &command).unwrap();
+        judge(&replica.state, replica.now_ms, &command, &SlowCpu::default()) == Verdict::Passed
+    }
+
     #[test]
     fn leaving_a_group_has_no_budget_and_joining_one_has() {
-        let ids = vec![Id::new(1, 2)];
-        let change = ChangeGroup { remove: ids.clone(), ..ChangeGroup::default() };
-        assert!(is_exempt(&Body::ChangeGroup(change.clone())));
-        assert!(!is_exempt(&Body::ChangeGroup(ChangeGroup { add: ids.clone(), ..change.clone() })));
-        assert!(!is_exempt(&Body::ChangeGroup(ChangeGroup { members: Some(GroupMembers { ids }), ..change })));
+        let mut replica = Replica::new();
+        let [ann, bob, eve] = ["ann", "bob", "eve"].map(|name| replica.user(name));
+        let fields = GroupFields { display_name: "staff".into(), members: vec![ann, bob], ..Default::default() };
+        let id = replica.done(replica.directory(), Body::CreateGroup(fields))[0];
+        let passes =
+            |change| passes_when_slow(&replica, replica.directory(), Body::ChangeGroup(ChangeGroup { id, ..change }));
+        let replace = |ids| ChangeGroup { members: Some(GroupMembers { ids }), ..Default::default() };
+        assert!(passes(ChangeGroup { remove: vec![bob], ..Default::default() }));
+        assert!(passes(replace(vec![ann])));
+        assert!(!passes(ChangeGroup { add: vec![eve], ..Default::default() }));
+        assert!(!passes(replace(vec![ann, eve])));
+    }
+
+    #[test]
+    fn a_transaction_has_no_budget_only_if_it_restricts_one_object() {
+        let mut replica = Replica::new();
+        for name in ["ann", "bob", "eve"] {
+            replica.user(name);
+        }
+        let file = |text: &str| testing::apply(testing::objects(text));
+        let list = |users| file(&format!("{{kind: Group, name: staff, users: [{users}]}}"));
+        let policy =
+            |name, effect| format!("{{kind: Policy, name: {name}, cedar: '{effect}(principal, action, resource);'}}");
+        let edit = |edit| Body::Apply(Apply { edits: vec![edit], ..Apply::default() });
+        let deletes = vec![Key { kind: Kind::Policy, name: "all".into() }.into()];
+        replica.done(replica.owner(), list("ann, bob"));
+        replica.done(replica.owner(), file(&policy("all", "permit")));
+        for (body, is_exempt) in [
+            (file(&policy("a", "forbid")), true),
+            (file(&policy("a", "permit")), false),
+            (file(&[policy("a", "forbid"), policy("b", "forbid")].join("\n---\n")), false),
+            (list("ann"), true),
+            (list("ann, eve"), false),
+            (edit(Edit::disable(Kind::Group, "staff", true)), true),
+            (edit(Edit::disable(Kind::Group, "staff", false)), false),
+            (edit(Edit::rename(Kind::Group, "staff", "team")), false),
+            (Body::Apply(Apply { deletes, ..Apply::default() }), true),
+        ] {
+            assert_eq!(passes_when_slow(&replica, replica.owner(), body.clone()), is_exempt, "{body:?}");
+        }
     }
 
     #[test]
