@@ -90,7 +90,13 @@ pub fn lead(bench: &mut Bench) {
     bench.measure("Apply, administrator: change their port", bench.owner.clone(), apps(81));
     bench.measure("Apply, lead: rename them", lead.clone(), renames(Kind::Segment, names("own", own)));
     bench.prepare(lead.clone(), deletes(Kind::Policy, vec!["wide".into()]));
-    bench.measure("Apply, lead: delete them", lead, deletes(Kind::Segment, names("own", own)));
+    bench.measure("Apply, lead: delete them", lead.clone(), deletes(Kind::Segment, names("own", own)));
+    for part in 0..49 {
+        let more = policies(&format!("more{part}-"), n / 5, |at| ["staff".into(), format!("app{at}")]);
+        bench.prepare(bench.owner.clone(), apply(more));
+    }
+    bench.measure("Apply, lead: change their port, next to 10n policies", lead, apps(81));
+    bench.measure("Apply, administrator: the same", bench.owner.clone(), apps(81));
 }
 
 /// n/10 services of one rule, next to n/10 web applications and n/200 other rules.

@@ -31,6 +31,13 @@ pub fn lists(bench: &mut Bench) {
     let owned = |at| segment(&format!("app{at}"), "corp.test", 1, 80, "").replace('}', ", owners: [all]}");
     bench.measure("Apply: create n/10 applications that it owns", owner.clone(), configuration((0..n / 10).map(owned)));
     bench.measure("Apply: delete it", owner.clone(), deletes(Kind::Group, vec!["all".into()]));
+    let before = bench.replica.state.clone();
+    for name in names("large", n / 100) {
+        bench.configure([list(&name, &all[1..])]);
+    }
+    let join = regroup(users[0], names("large", n / 100));
+    bench.measure("ChangeUser: add a member to n/100 lists of n users", owner.clone(), join);
+    bench.replica.state = before;
     let waiting = [list("all", &names("later", n))];
     bench.keep("Apply: replace its members with names that wait", owner.clone(), configuration(&waiting));
     bench.measure("CreateUser: with one of these names", bench.replica.directory(), Body::CreateUser(user("later7")));

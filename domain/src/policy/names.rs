@@ -1,7 +1,7 @@
 //! Names of objects in policies: resolving them, keeping them current, and finding those that no longer resolve.
 
 use std::cell::OnceCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use cedar_policy::EntityId;
@@ -49,7 +49,8 @@ pub(crate) fn directory_of(state: &State, reference: &Reference) -> Option<Id> {
 fn object(state: &State, reference: &Reference) -> Option<(Option<Id>, String)> {
     let id = reference.id?;
     match reference.kind.as_str() {
-        "User" => state.by_id::<rows::User>(id).map(|row| (row.directory, row.user_name)),
+        // The name is the fourth field, and precedes the groups and attributes.
+        "User" => state.head::<rows::User>(Table::User, id, 4).map(|row| (row.directory, row.user_name)),
         "Group" => state.group_head(id).map(|row| (row.directory, row.display_name)),
         "Workload" => state.by_id::<rows::Workload>(id).map(|row| (None, row.name)),
         // The name is the second field, and precedes the hosts.
@@ -96,10 +97,10 @@ pub fn text_now(state: &State, policy: &Policy, is_same: impl Fn(&str, &str) -> 
     if now.iter().zip(&policy.references).all(|(now, reference)| *now == reference.name) {
         return text;
     }
+    let position = reference_finder(policy, is_same);
     for (kind, at) in literals(&policy.source).into_iter().rev() {
         let Some(written) = unescaped(kind, &policy.source[at.clone()]) else { continue };
-        let is = |reference: &Reference| reference.kind == kind && is_same(&reference.name, &written);
-        let found = policy.references.iter().position(is).map(|found| &now[found]);
+        let found = position(kind, &written).map(|found| &now[found]);
         if let Some(now) = found.filter(|now| **now != written) {
             text.replace_range(at, &format!("\"{}\"", EntityId::new(now).escaped()));
         }
@@ -109,10 +110,10 @@ pub fn text_now(state: &State, policy: &Policy, is_same: impl Fn(&str, &str) -> 
 
 /// The short form of a policy, with the current names of the objects it refers to.
 pub fn rule_now(state: &State, policy: &Policy, rule: &Rule, is_same: impl Fn(&str, &str) -> bool) -> Rule {
+    let position = reference_finder(policy, is_same);
     let now = |kind: &str, names: &[String]| {
         let one = |written: &String| {
-            let is = |reference: &&Reference| reference.kind == kind && is_same(&reference.name, written);
-            policy.references.iter().find(is).map_or(written.clone(), |reference| name_now(state, reference))
+            position(kind, written).map_or(written.clone(), |at| name_now(state, &policy.references[at]))
         };
         names.iter().map(one).collect()
     };
@@ -123,6 +124,16 @@ pub fn rule_now(state: &State, policy: &Policy, rule: &Rule, is_same: impl Fn(&s
         segments: now("Segment", &rule.segments),
         segment_groups: now("SegmentGroup", &rule.segment_groups),
         ..rule.clone()
+    }
+}
+
+/// Finds the position of a reference by its kind and written name. Only a name with another spelling needs a search.
+fn reference_finder(policy: &Policy, is_same: impl Fn(&str, &str) -> bool) -> impl Fn(&str, &str) -> Option<usize> {
+    let references = &policy.references;
+    let exact = BTreeMap::from_iter(references.iter().enumerate().rev().map(|(at, it)| ((&*it.kind, &*it.name), at)));
+    move |kind, written| {
+        let search = || references.iter().position(|it| it.kind == kind && is_same(&it.name, written));
+        exact.get(&(kind, written)).copied().or_else(search)
     }
 }
 

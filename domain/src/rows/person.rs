@@ -131,6 +131,15 @@ pub struct User {
     pub membership_ends: Vec<MembershipEnd>,
 }
 
+/// The part of a [`User`] that a list needs of each member, decoded without their groups and attributes.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct ListedUser {
+    #[prost(uint32, tag = "2")]
+    pub(crate) number: u32,
+    #[prost(message, repeated, tag = "42")]
+    pub(crate) membership_ends: Vec<MembershipEnd>,
+}
+
 /// When a user leaves a group.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct MembershipEnd {

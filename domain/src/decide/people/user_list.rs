@@ -11,8 +11,8 @@ use crate::decide::{Draft, invalid, not_found};
 use crate::event::{Deleted, Event, MembersChanged};
 use crate::id::Id;
 use crate::limits::LISTED_USERS_MAX;
-use crate::rows::{Directory, Group, LISTED, Members, Reference, User};
-use crate::state::{IndexKey, Shared, State, Table, Unnamed};
+use crate::rows::{Directory, Group, LISTED, ListedUser, Members, Reference, User};
+use crate::state::{IndexKey, Shared, State, Table, Unnamed, decoded};
 use crate::{Feature, spec};
 
 /// Creates or replaces a group. `restored` has its users in the revision that a rollback returns to.
@@ -110,11 +110,15 @@ fn listed(draft: &Draft, group: &spec::Group, old: &[Reference]) -> Result<Vec<R
 fn update_members(draft: &mut Draft, group: &Group) {
     let mut will = BTreeSet::new();
     for listed in &group.users {
-        let Some(user) = listed.id.and_then(|id| draft.state.by_id::<User>(id)) else { continue };
+        let Some(row) = listed.id.and_then(|id| draft.state.stored(Table::User, &id.key())) else { continue };
+        let user: ListedUser = decoded(row);
         if !crate::end_date::has_passed(listed.expires_ms, draft.now_ms()) {
             will.insert(user.number);
         }
-        super::end_date::put_membership(draft, user, group, listed.expires_ms);
+        if listed.expires_ms != 0 || !user.membership_ends.is_empty() {
+            let user = decoded(row);
+            super::end_date::put_membership(draft, user, group, listed.expires_ms);
+        }
     }
     let is: BTreeSet<u32> =
         draft.state.rows_under::<Members>(&group.number.to_be_bytes()).flat_map(|chunk| chunk.users).collect();

@@ -41,6 +41,10 @@ impl Restrictions {
         for policy in
             state.rows::<Policy>().filter(|it| it.scope.is_none() && !it.expired && it.mode() == PolicyMode::Enforce)
         {
+            // Most policies are `allow` rules, which cannot exclude a segment, and parsing them all would take seconds.
+            if policy.allow.is_some() {
+                continue;
+            }
             let Ok(template) = serde_json::from_str::<Value>(&policy.template) else {
                 found.denies_host = true;
                 continue;
