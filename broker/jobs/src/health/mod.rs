@@ -63,7 +63,8 @@ fn examine(context: &JobsContext, of_others: Vec<Finding>) -> Health {
     let broker = state.broker(status.node).map(|broker| broker.name).unwrap_or_default();
     // Either every machine is offline for one reason, or what this broker knows about them is out of date.
     if let Some(finding) = rolled_back(&state).or_else(|| cut_off(context, &broker)) {
-        let findings = [vec![finding], slow::findings(&state, context.cluster.troubles())].concat();
+        let mut findings = [vec![finding], slow::findings(&state, context.cluster.troubles())].concat();
+        slow::advise_by_cause(&mut findings);
         return Health { healthy: false, broker, findings, notes: Vec::new() };
     }
     let (mut findings, mut notes) = of_cluster(context, &state, &status);
@@ -115,6 +116,7 @@ pub(crate) fn of_cluster(context: &JobsContext, state: &Applied, status: &Status
     let fleet = Fleet::new(state, context.routing.as_deref());
     let mut findings = members(state, status, context.routing.as_deref());
     findings.extend(slow::findings(state, context.cluster.troubles()));
+    slow::advise_by_cause(&mut findings);
     findings.extend(identities::quarantined(state));
     findings.extend(identities::cloned(context, state));
     findings.extend(versions(state, status));

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use selvedge_api::Open;
 use selvedge_api::health::{Finding, FindingKind, Subject};
 use selvedge_cluster::{Cause, Trouble};
 use selvedge_domain::State;
@@ -20,6 +21,19 @@ pub(super) fn findings(state: &State, troubles: Vec<Trouble>) -> Vec<Finding> {
         }
     }
     findings.into_values().collect()
+}
+
+/// Gives a broker's symptoms the cure of their cause: replacing a silent broker does not mend its link.
+pub(super) fn advise_by_cause(findings: &mut [Finding]) {
+    use FindingKind::{BrokerCutOff, BrokerLags, BrokerSilent, DiskSlow, LinkSlow};
+    let is_any = |finding: &Finding, kinds: &[FindingKind]| kinds.iter().any(|kind| finding.kind == Open::from(*kind));
+    let causes = findings.iter().filter(|it| is_any(it, &[DiskSlow, LinkSlow]));
+    let cures = BTreeMap::from_iter(causes.map(|it| (it.subject.clone(), it.next.clone())));
+    for symptom in findings.iter_mut().filter(|it| is_any(it, &[BrokerSilent, BrokerLags, BrokerCutOff])) {
+        if let Some(cure) = cures.get(&symptom.subject) {
+            symptom.next.clone_from(cure);
+        }
+    }
 }
 
 fn finding(Trouble { node, cause }: Trouble, name: impl Fn(u64) -> String) -> Finding {
@@ -86,6 +100,17 @@ mod tests {
     use selvedge_proto::peer::{RoundTrip, ThinLink};
 
     use super::*;
+
+    #[test]
+    fn only_the_broker_with_the_slow_disk_gets_that_advice_for_its_silence() {
+        let mut all = findings(&State::default(), vec![Trouble { node: 1, cause: Cause::SlowDiskMs(400) }]);
+        all.extend(
+            ["1", "2"].map(|name| Finding::new(FindingKind::BrokerSilent, Subject::Broker(name), "", "start it")),
+        );
+        advise_by_cause(&mut all);
+        assert!(all[1].next.starts_with("check its disk"), "{all:?}");
+        assert_eq!(all[2].next, "start it");
+    }
 
     #[test]
     fn a_link_is_reported_once_with_its_most_specific_cause() {
