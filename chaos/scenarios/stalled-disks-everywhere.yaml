@@ -3,4 +3,4 @@ faults:
   - stall_disk: brokers
     for: 6s
 expect:
-  sessions_pause: 3s # The sessions that have waited all open at once afterwards.
+  sessions_pause: 1s

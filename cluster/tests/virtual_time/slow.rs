@@ -93,8 +93,9 @@ async fn catches_up_at_the_speed_of_the_link(setup: Setup, is_by_snapshot: bool)
     let [leader, other, behind] = three(&setup).await;
     setup.network.isolate(behind.node, true);
     let bytes = write_users(&leader, 250).await;
-    sleep(Duration::from_secs(10)).await;
-    assert_eq!(leader.cluster.status().purged > behind.cluster.status().last_log, is_by_snapshot);
+    until("its lease has expired", || !behind.cluster.lease().open()).await;
+    let needs_snapshot = || leader.cluster.status().purged > behind.cluster.status().last_log;
+    until("the log is purged only for a snapshot", || needs_snapshot() == is_by_snapshot).await;
     setup.network.shape(leader.node, behind.node, THIN);
     setup.network.shape(other.node, behind.node, THIN);
     let sent = || setup.network.bytes(leader.node, behind.node) + setup.network.bytes(other.node, behind.node);
@@ -195,8 +196,12 @@ fn survivors_that_are_650_ms_apart_keep_working_and_say_so() {
         );
         leader.cluster.stop().await;
         let survivors = [one, two];
-        sleep(Duration::from_millis(LEASE_MS_DEFAULT)).await;
-        until("both have leases", || survivors.iter().all(|it| it.cluster.lease().open())).await;
+        let stopped = Instant::now();
+        let is_renewed = |it: &Broker| {
+            let lease = it.cluster.lease();
+            lease.open() && lease.left_ms() + stopped.elapsed().as_millis() as u64 > LEASE_MS_DEFAULT
+        };
+        until("both have new leases", || survivors.iter().all(is_renewed)).await;
         let [one, two] = &survivors;
         let write = async {
             for number in 0..10 {
