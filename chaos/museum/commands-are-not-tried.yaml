@@ -1,4 +1,5 @@
 # judge: recovery
-about: "A command that panics, here a drain, is proposed without a trial."
+about: "A command that panics, here a broker's removal, is proposed without a trial."
 faults:
-  - restart: follower
+  - destroy: follower
+    for: 2s

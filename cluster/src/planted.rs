@@ -19,8 +19,12 @@ pub const fn is(_bug: &str) -> bool {
     false
 }
 
-/// Panics in a drain, for the bugs that need a command that panics, and in this crate's unit tests.
+/// Panics in a drain or a removal, for the bugs that need a command that panics, and in this crate's unit tests.
 pub(crate) fn panic_in(command: &selvedge_domain::Command) {
-    let is_planted = cfg!(test) || is("drains-panic") || is("commands-are-not-tried");
-    assert!(!(is_planted && matches!(command.body, selvedge_domain::Body::DrainBroker(_))), "a planted bug");
+    let is_planted = match command.body {
+        selvedge_domain::Body::DrainBroker(_) => cfg!(test) || is("drains-panic"),
+        selvedge_domain::Body::RemoveBroker(_) => is("commands-are-not-tried"),
+        _ => false,
+    };
+    assert!(!is_planted, "a planted bug");
 }
