@@ -135,8 +135,9 @@ async fn record(
 
 fn rule(action: Action, hit: &Machines, others: &Machines) -> Arc<Rule> {
     let forth = hit.iter().flat_map(|one| others.iter().map(move |other| (*one, *other)));
-    let back =
-        forth.clone().map(|(one, other)| (other, one)).filter(|_| !matches!(action, Action::Block | Action::Mute));
+    let is_one_way =
+        matches!(action, Action::Block | Action::Mute | Action::Degrade(Degradation { is_one_way: true, .. }));
+    let back = forth.clone().map(|(one, other)| (other, one)).filter(|_| !is_one_way);
     let degradation = match action {
         Action::Degrade(degradation) => degradation,
         _ => Degradation { loss_percent: 100, ..Degradation::default() },
@@ -210,6 +211,7 @@ async fn on_machine(run: &Run, action: Action, machine: usize, lasts: Duration) 
             ensure!(status.contains("(stopped)"), "the process was not stopped");
             "the kernel reported the process as stopped".to_owned()
         }
+        (Action::FreezeApp | Action::DegradeApp(_), _) => run.applications.inject(machine, action, lasts).await?,
         (Action::Overload, _) => Box::pin(overload::inject(run, machine, lasts)).await?,
         (Action::Move, _) => {
             let address = lab.network.move_away(machine)?;

@@ -52,6 +52,8 @@ pub(crate) struct Observed {
     pub(crate) stall_ms: u64,
     /// The longest time for which no processor of this machine was idle.
     pub(crate) busy_ms: u64,
+    /// When each successful short session began, and its connector.
+    pub(crate) served: Vec<(u64, usize)>,
 }
 
 /// A fault on these machines.
@@ -273,6 +275,9 @@ pub(crate) struct AuditRecord {
     pub(crate) session: String,
     pub(crate) party: Party,
     pub(crate) host: String,
+    pub(crate) connector_name: Option<String>,
+    /// Of a session's end.
+    pub(crate) why: String,
     pub(crate) started_ms: u64,
     pub(crate) duration_ms: u64,
     /// Of a move.

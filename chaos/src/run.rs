@@ -18,6 +18,7 @@ use tokio_util::task::TaskTracker;
 use crate::inject::{inject, lacks};
 use crate::judge;
 use crate::lab::{Directory, Lab, OpenSsh, user_name};
+use crate::load::applications::Applications;
 use crate::load::{self, transfer, watch};
 use crate::observed::Observed;
 use crate::plan::{self, Action, Application, Deployment, Fault, Kind, Roles, Scenario};
@@ -38,6 +39,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) struct Run {
     pub(crate) lab: Lab,
     pub(crate) directory: Directory,
+    pub(crate) applications: Applications,
     /// Set if the scenario has `ssh`.
     pub(crate) openssh: Option<OpenSsh>,
     pub(crate) observed: Mutex<Observed>,
@@ -121,11 +123,15 @@ async fn carry_out(job: &Job, scenario: &Scenario, deployment: Deployment, dir: 
         revoke: tokio::sync::watch::Sender::new(()),
         disables_users: scenario.disable_users,
         origin: Instant::now(),
+        applications: Applications::listen(&lab, &faults)?,
         lab,
         directory,
         openssh,
     });
-    load::start(&run)?;
+    load::start(&run);
+    for Application { host, port } in run.lab.deployment.applications.iter().filter(|_| scenario.http_checks) {
+        run.lab.cli.ok(&["app", "set", host, "--check", "http", "--check-port", &port.to_string()]).await?;
+    }
     run.warm_up().await?;
     let injecting = Box::pin(async {
         run.inject_all(&faults, rng).await;
@@ -133,6 +139,10 @@ async fn carry_out(job: &Job, scenario: &Scenario, deployment: Deployment, dir: 
             say("waiting for recovery");
             let recovery = run.until_working(run.now_ms()).await;
             run.observed.lock().recovery = Some(recovery);
+            if let Some(limit) = scenario.expect.reused_within {
+                let unused = || judge::not_reused(&run.lab.deployment, &run.observed.lock(), limit.ms());
+                until(limit.0, async || unused().is_empty()).await;
+            }
         }
     });
     transfer::during(&run, injecting).await?;

@@ -9,10 +9,13 @@ use selvedge_link::udp::Flows;
 use socket2::Socket;
 use tokio::net::TcpStream;
 
+use super::Role;
+use super::upstream::Upstream;
+
 /// Sockets, and the bytes that are on their way from and to them.
 pub(super) enum App {
     /// Dropping it resets the connection, unless the session has ended cleanly.
-    Tcp(TcpStream, [Direction; 2]),
+    Tcp(TcpStream, [Direction; 2], Option<Box<Upstream>>),
     Udp(Box<Flows>),
 }
 
@@ -35,12 +38,12 @@ impl App {
             return Ok(Self::Udp(flows.into()));
         };
         let socket = sockets.pop().ok_or(io::ErrorKind::InvalidData)?;
-        Ok(Self::Tcp(TcpStream::from_std(socket.into())?, [forth, back].map(Direction::restore)))
+        Ok(Self::Tcp(TcpStream::from_std(socket.into())?, [forth, back].map(Direction::restore), None))
     }
 
     pub(super) fn into_snapshot(self) -> io::Result<(Snapshot, Vec<Socket>)> {
         Ok(match self {
-            Self::Tcp(stream, directions) => {
+            Self::Tcp(stream, directions, _) => {
                 let [from_app, to_app] = directions.map(|direction| Some(direction.snapshot()));
                 (Snapshot { from_app, to_app, flows: Vec::new() }, vec![stream.into_std()?.into()])
             }
@@ -52,12 +55,22 @@ impl App {
     }
 
     /// Moves bytes until the session ends. **Cancel safety**: nothing is lost.
-    pub(super) async fn pump(&mut self, far: &mut impl Side, counts: &Counts, limits: Limits<'_>) -> Ended {
-        let (stream, directions) = match self {
-            Self::Tcp(stream, directions) => (stream, directions),
+    pub(super) async fn pump(
+        &mut self,
+        role: &Role,
+        far: &mut impl Side,
+        counts: &Counts,
+        limits: Limits<'_>,
+    ) -> Ended {
+        let (stream, directions, upstream) = match self {
+            Self::Tcp(stream, directions, upstream) => (stream, directions, upstream.as_deref()),
             Self::Udp(flows) => return Box::pin(flows.pump(far, counts, limits)).await,
         };
-        let ended = copy::pump_with(directions, stream, far, counts, limits).await;
+        let ended = tokio::select! {
+            biased;
+            ended = copy::pump_with(directions, stream, far, counts, limits) => ended,
+            never = Upstream::watch(upstream, role, counts) => match never {},
+        };
         if matches!(ended, Ended::Clean) {
             dial::close_in_order(stream);
         }
@@ -66,7 +79,7 @@ impl App {
 
     pub(super) fn address(&self) -> io::Result<SocketAddr> {
         match self {
-            Self::Tcp(stream, _) => stream.peer_addr(),
+            Self::Tcp(stream, ..) => stream.peer_addr(),
             Self::Udp(flows) => Ok(flows.target()),
         }
     }

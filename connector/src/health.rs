@@ -4,28 +4,39 @@
 //! delay nobody but each other.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::future::{join, join_all};
 use parking_lot::Mutex;
+use selvedge_link::clock::boot_ms;
 use selvedge_link::stream::Link;
-use selvedge_proto::control::{self, Target, TargetRtt, from_end};
+use selvedge_proto::control::{self, Check, Target, TargetRtt, from_end};
 use selvedge_proto::frame::SessionCode;
 use selvedge_types::name::Host;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
+use super::instances::{Fault, Instances};
+use super::probe::probe;
 use super::{Role, parked};
 
 /// Time limit of one check.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// A target whose last check took longer than this is slow.
 const SLOW: Duration = Duration::from_millis(500);
 /// Maximum number of concurrent checks of slow targets, and of the others.
 const CHECKS_MAX: usize = 64;
+/// Shortest time between two checks, when a failure or an unanswered session brings the next one forward.
+const HURRIED_PAUSE: Duration = Duration::from_millis(500);
+/// How long a late or failed check keeps sessions away, unless the next one passes.
+const LATE_MS: u64 = 10_000;
+/// Interval between looks at ejections, which end by time.
+const EJECTIONS_INTERVAL: Duration = Duration::from_secs(1);
 /// Targets checked for one broker; those beyond the limit count as up.
 const TARGETS_MAX: usize = 10_000;
 /// Targets that are checked on access are checked for this long after each session.
@@ -40,7 +51,7 @@ const LOAD_STEP_PERMILLE: u32 = 10;
 const REPORT_GAP: Duration = Duration::from_millis(100);
 
 /// Host and port.
-type Key = (String, u16);
+pub(super) type Key = (String, u16);
 
 /// The result of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +68,8 @@ enum Found {
 struct Wanted {
     always: BTreeSet<Key>,
     on_access: BTreeSet<Key>,
+    /// The targets whose instances are checked one by one.
+    checks: BTreeMap<Key, Check>,
 }
 
 /// Targets to check, and the latest results.
@@ -64,6 +77,9 @@ pub(super) struct Health {
     wanted: Mutex<BTreeMap<u64, Wanted>>,
     accessed: Mutex<BTreeMap<Key, Instant>>,
     found: Mutex<BTreeMap<Key, Found>>,
+    pub(super) instances: Mutex<Instances>,
+    /// Notified to check one target again, if it has a [`Check`].
+    hurried: Mutex<BTreeMap<Key, Arc<Notify>>>,
     /// Notified to check all targets again.
     again: Notify,
     changed: Notify,
@@ -77,6 +93,8 @@ impl Default for Health {
             wanted: Mutex::default(),
             accessed: Mutex::default(),
             found: Mutex::default(),
+            instances: Mutex::default(),
+            hurried: Mutex::default(),
             again: Notify::new(),
             changed: Notify::new(),
             slow: Semaphore::new(CHECKS_MAX),
@@ -89,7 +107,17 @@ impl Health {
     /// Stores the targets that a broker has asked to have checked.
     pub(super) fn take(&self, link: &Link, targets: control::Targets) {
         let keys = |targets: Vec<Target>| targets.into_iter().take(TARGETS_MAX).filter_map(key).collect();
-        let wanted = Wanted { always: keys(targets.targets), on_access: keys(targets.on_access) };
+        let checked = |target: &Target| {
+            // A path must not be able to add headers or requests.
+            let check = target.check.clone().filter(|it| it.path.bytes().all(|byte| byte.is_ascii_graphic()))?;
+            Some((key(target.clone())?, check))
+        };
+        let mut checks =
+            Vec::from_iter(targets.targets.iter().chain(&targets.on_access).take(TARGETS_MAX).filter_map(checked));
+        // If applications share a target, a plain connection must not replace a request.
+        checks.sort_by_key(|(_, check)| expects_answer(check));
+        let checks = checks.into_iter().collect();
+        let wanted = Wanted { always: keys(targets.targets), on_access: keys(targets.on_access), checks };
         self.wanted.lock().insert(link.broker.node, wanted);
         self.changed();
     }
@@ -111,6 +139,18 @@ impl Health {
     /// Checks all targets again, because the configuration has changed.
     pub(super) fn again(&self) {
         self.again.notify_waiters();
+    }
+
+    /// Brings a target's next HTTP or TLS check forward.
+    pub(super) fn hurry(&self, key: &Key) {
+        self.hurried.lock().get(key).inspect(|it| it.notify_one());
+    }
+
+    /// Counts a fault against `address`, which is one of `all`.
+    pub(super) fn fail(&self, key: &Key, all: &[SocketAddr], address: SocketAddr, fault: Fault) {
+        debug!(host = key.0, %address, %fault, "an instance has failed");
+        self.instances.lock().fail(key, all, address, fault, boot_ms());
+        self.changed();
     }
 
     /// Wakes the task that reports.
@@ -215,6 +255,7 @@ async fn report_changes(role: &Arc<Role>) {
             is_due
         });
         role.health.found.lock().retain(|key, _| due.contains(key));
+        role.health.hurried.lock().retain(|key, _| due.contains(key));
         for key in due {
             checks.entry(key).or_insert_with_key(|key| tasks.spawn(watch(role.clone(), key.clone())));
         }
@@ -226,9 +267,10 @@ async fn report_changes(role: &Arc<Role>) {
             info!(unreachable = now.0, not_allowed = now.1, "application health changed");
         }
         sleep(REPORT_GAP).await;
+        let interval = if role.health.instances.lock().is_empty() { REPORT_INTERVAL } else { EJECTIONS_INTERVAL };
         tokio::select! {
             () = role.health.changed.notified() => {}
-            () = sleep(REPORT_INTERVAL) => {}
+            () = sleep(interval) => {}
         }
     }
 }
@@ -236,22 +278,30 @@ async fn report_changes(role: &Arc<Role>) {
 /// Checks one target again and again.
 async fn watch(role: Arc<Role>, key: Key) {
     let mut is_slow = true;
+    let hurried = role.health.hurried.lock().entry(key.clone()).or_default().clone();
+    let mut usual = BTreeMap::new();
     loop {
         let again = role.health.again.notified();
+        let wanted = role.health.wanted.lock().values().find_map(|wanted| wanted.checks.get(&key).cloned());
         {
             let limit = if is_slow { &role.health.slow } else { &role.health.prompt };
             // Never closed.
             let _permit = limit.acquire().await;
             let began = Instant::now();
-            let found = check(&role, &key).await;
+            let found = check(&role, &key, wanted.as_ref(), &mut usual).await;
             is_slow = began.elapsed() > SLOW;
             role.health.record(&key, found);
         }
         tokio::select! {
             () = again => {}
+            _ = join(hurried.notified(), sleep(HURRIED_PAUSE)), if wanted.is_some_and(|it| expects_answer(&it)) => {}
             () = sleep(pause(&role)) => {}
         }
     }
+}
+
+fn expects_answer(check: &Check) -> bool {
+    check.tls || !check.path.is_empty()
 }
 
 /// The time between two checks, with jitter.
@@ -259,22 +309,67 @@ fn pause(role: &Role) -> Duration {
     role.config.load().check.mul_f64(0.8 + 0.4 * rand::random::<f64>())
 }
 
-async fn check(role: &Role, (host, port): &Key) -> Found {
-    let Ok(host) = Host::parse(host) else { return Found::Down };
-    let addresses = match role.permitted(&host, *port).await {
+/// `usual` is how long the last check of each instance took, if it passed.
+async fn check(role: &Role, key: &Key, wanted: Option<&Check>, usual: &mut BTreeMap<SocketAddr, Duration>) -> Found {
+    let Ok(host) = Host::parse(&key.0) else { return Found::Down };
+    let mut addresses = match role.permitted(&host, key.1).await {
         Ok(addresses) => addresses,
         Err(SessionCode::NotAllowed) => return Found::NotAllowed,
         Err(_) => return Found::Down,
     };
     let began = Instant::now();
-    match role.connect(&addresses, None, CHECK_TIMEOUT).await {
-        Ok(_) => Found::Up(u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX).max(1)),
-        Err(_) => Found::Down,
+    let up = |rtt: Duration| Found::Up(u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX).max(1));
+    let Some(wanted) = wanted else {
+        return role.connect(&addresses, CHECK_TIMEOUT).await.map_or(Found::Down, |_| up(began.elapsed()));
+    };
+    let networks = Vec::<ipnet::IpNet>::from_iter(wanted.confined_to.iter().flat_map(|it| it.parse()));
+    addresses.retain(|address| {
+        wanted.confined_to.is_empty() || networks.iter().any(|it| it.contains(&address.ip().to_canonical()))
+    });
+    let before = std::mem::take(usual);
+    let health = &role.health;
+    let set_late = |address| {
+        health.instances.lock().set_late(key, &addresses, address, boot_ms() + LATE_MS);
+        health.changed();
+    };
+    // Returns the time to connect, and the time to pass.
+    let check_one = async |address: SocketAddr| {
+        let Ok(stream) = role.connect(&[address], CHECK_TIMEOUT).await else { return (None, Err(Fault::Unreachable)) };
+        let rtt = began.elapsed();
+        let mut probing = Box::pin(timeout(CHECK_TIMEOUT, probe(stream, &host, key.1, wanted)));
+        let late_after = before.get(&address).map_or(CHECK_TIMEOUT, |usual| SLOW.max(4 * *usual));
+        let outcome = match timeout(late_after, &mut probing).await {
+            Ok(outcome) => outcome,
+            Err(_) => {
+                set_late(address);
+                probing.await
+            }
+        };
+        (Some(rtt), outcome.unwrap_or(Err(Fault::TimedOut)).map(|()| began.elapsed()))
+    };
+    let outcomes = join_all(addresses.iter().map(|address| check_one(*address))).await;
+    let Some(rtt) = outcomes.iter().filter_map(|(rtt, _)| *rtt).min() else { return Found::Down };
+    for (&address, (_, outcome)) in addresses.iter().zip(outcomes) {
+        match outcome {
+            Ok(took) => {
+                usual.insert(address, took);
+                health.instances.lock().succeed(key, address);
+            }
+            Err(fault) => {
+                set_late(address);
+                health.fail(key, &addresses, address, fault);
+                if before.contains_key(&address) {
+                    health.hurry(key);
+                }
+            }
+        }
     }
+    up(rtt)
 }
 
 fn report(role: &Role, reported: &mut BTreeMap<u64, (control::Health, Instant, CancellationToken)>) {
     let links = role.links.all();
+    let ejections = role.health.instances.lock().report(boot_ms());
     reported.retain(|_, (.., closed)| !closed.is_cancelled());
     for link in links {
         let node = link.broker.node;
@@ -282,11 +377,13 @@ fn report(role: &Role, reported: &mut BTreeMap<u64, (control::Health, Instant, C
             load_permille: role.load_permille(),
             parked: role.parked.tickets(node),
             draining: role.drain.is_cancelled(),
+            ejections: ejections.clone(),
             ..role.health.report(node)
         };
         let is_due = reported.get(&node).is_none_or(|(last, at, _)| {
             at.elapsed() >= REPORT_INTERVAL.max(link.rest() * REPORT_RESTS)
                 || last.down != report.down
+                || last.ejections != report.ejections
                 || last.not_allowed != report.not_allowed
                 || last.draining != report.draining
                 || last.load_permille.abs_diff(report.load_permille) >= LOAD_STEP_PERMILLE

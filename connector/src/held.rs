@@ -236,7 +236,7 @@ pub(super) async fn run(
     let pump = async {
         // Even bytes that the previous process has buffered wait until a broker has admitted the session again.
         attached.cancelled().await;
-        app.pump(&mut stream, &held.counts, limits).await
+        app.pump(role, &mut stream, &held.counts, limits).await
     };
     let code = tokio::select! {
         biased;

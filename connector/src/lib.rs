@@ -11,7 +11,9 @@ mod handover;
 mod handshake;
 mod health;
 mod held;
+mod instances;
 mod parked;
+mod probe;
 mod query;
 mod reports;
 mod role;
@@ -21,6 +23,7 @@ mod spares;
 #[cfg(test)]
 mod tests;
 mod unstarted;
+mod upstream;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
@@ -339,25 +342,26 @@ impl Role {
         let found = self.resolve(host, port).await?;
         let code = if found.is_empty() { SessionCode::AppUnreachable } else { SessionCode::NotAllowed };
         let allowed: Vec<_> =
-            found.into_iter().filter(|address| self.is_allowed(*address)).take(dial::ADDRESSES_MAX).collect();
+            found.into_iter().filter(|address| self.is_allowed(*address)).take(instances::INSTANCES_MAX).collect();
         if allowed.is_empty() { Err(code) } else { Ok(allowed) }
     }
 
-    /// Connects to an application, and tells it on whose behalf if it expects a PROXY header.
-    async fn connect(
-        &self,
-        addresses: &[SocketAddr],
-        source: Option<IpAddr>,
-        within: Duration,
-    ) -> io::Result<TcpStream> {
-        let mut stream = dial::application(addresses, within).await?;
+    /// Connects to an application on this connector's own behalf.
+    async fn connect(&self, addresses: &[SocketAddr], within: Duration) -> io::Result<TcpStream> {
+        let mut stream = dial::application(&addresses[..addresses.len().min(dial::ADDRESSES_MAX)], within).await?;
+        self.announce(&mut stream, None).await?;
+        Ok(stream)
+    }
+
+    /// Tells an application on whose behalf a connection is, if it expects a PROXY header.
+    async fn announce(&self, stream: &mut TcpStream, source: Option<IpAddr>) -> io::Result<()> {
         let (to, config) = (stream.peer_addr()?, self.config.load_full());
         if let Some((version, _)) = config.proxy_protocol.iter().find(|(_, targets)| targets.lists(to)) {
             // The user's own port means nothing here, and some applications refuse port 0.
             let port = stream.local_addr()?.port();
             stream.write_all(&proxy_protocol::header(*version, source.map(|it| (it, port).into()), to)?).await?;
         }
-        Ok(stream)
+        Ok(())
     }
 
     fn is_allowed(&self, address: SocketAddr) -> bool {

@@ -25,7 +25,8 @@ use tracing::{Instrument as _, debug, debug_span, warn};
 use super::app::App;
 use super::handshake::{Hop, accept};
 use super::held::{self, Arrival, Held, Live};
-use super::{Entry, Role, parked, reports, session_id, spares};
+use super::upstream::Upstream;
+use super::{Entry, Role, instances, parked, reports, session_id, spares};
 
 /// Longest time for opening the application and the hop, whatever deadline the broker sets.
 const READY_MAX: Duration = Duration::from_secs(2);
@@ -200,6 +201,8 @@ pub(super) struct Request {
     confined_to: Vec<IpNet>,
     /// The address of the user or workload; released brokers send none.
     source: Option<IpAddr>,
+    /// Who keeps one instance, if the application is balanced.
+    balanced_for: Option<String>,
     pub(super) leg: Option<Leg>,
 }
 
@@ -233,6 +236,12 @@ impl Request {
                 .collect::<Result<_, _>>()
                 .map_err(|_| "confined_to")?,
             source: dial.source.parse().ok(),
+            // All anonymous callers of an application are one principal.
+            balanced_for: dial.balance.then_some(if dial.principal.starts_with("anonymous/") {
+                dial.source
+            } else {
+                dial.principal
+            }),
             leg: dial.leg,
         })
     }
@@ -266,7 +275,7 @@ async fn join(role: &Role, link: &Link, request: &Request, entry: &Entry, counts
             return Outcome::NotReady(code);
         }
     };
-    if let App::Tcp(app, _) = &app {
+    if let App::Tcp(app, ..) = &app {
         // Until the session has ended cleanly, closing the socket resets it.
         dial::reset_on_close(app);
     }
@@ -296,7 +305,7 @@ async fn join(role: &Role, link: &Link, request: &Request, entry: &Entry, counts
     let dead = contact::dead(role.links.contact(request.broker), raw_socket(hop.get_ref().0.tcp()));
     let ended = tokio::select! {
         biased;
-        ended = Box::pin(app.pump(&mut *hop, counts, limits)) => ended,
+        ended = Box::pin(app.pump(role, &mut *hop, counts, limits)) => ended,
         error = dead => Ended::Second(error),
     };
     if matches!(ended, Ended::Clean) {
@@ -318,6 +327,9 @@ async fn open(role: &Role, request: &Request) -> Result<(App, Hop, u64), Session
     if addresses.is_empty() {
         return Err(SessionCode::NotAllowed);
     }
+    if let Some(caller) = &request.balanced_for {
+        instances::balance(&mut addresses, caller);
+    }
     let app = async {
         if request.transport == Transport::Udp {
             let flows = Flows::choose(&addresses, &role.closed_ports).ok_or(SessionCode::AppUnreachable)?;
@@ -326,13 +338,14 @@ async fn open(role: &Role, request: &Request) -> Result<(App, Hop, u64), Session
         role.health.accessed(&request.host, request.port);
         let began = Instant::now();
         let span = debug_span!("connector.app_connect");
-        let stream = role
-            .connect(&addresses, request.source, request.ready)
+        let target = (request.host.to_string(), request.port);
+        let is_balanced = request.balanced_for.is_some();
+        let (stream, upstream) = Upstream::connect(role, target, addresses, is_balanced, request.source, request.ready)
             .instrument(span)
             .await
             .map_err(|error| dial::application_code(&error))?;
         let rtt_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX).max(1);
-        Ok((App::Tcp(stream, Default::default()), rtt_us))
+        Ok((App::Tcp(stream, Default::default(), Some(upstream.into())), rtt_us))
     };
     let hop = hop(role, request).instrument(debug_span!(
         "connector.dial",

@@ -31,6 +31,7 @@ pub mod phone;
 pub mod policy;
 pub mod posture;
 pub mod prune;
+pub mod residency;
 pub mod rolled_back;
 pub mod rows;
 pub mod scope;

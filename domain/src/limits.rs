@@ -203,6 +203,10 @@ pub const HOLD_MS_DEFAULT: u64 = 30_000;
 pub const SEGMENT_HOLD_S_DEFAULT: u32 = 120;
 /// The longest time that a segment can set for that.
 pub const SEGMENT_HOLD_S_MAX: u32 = 86_400;
+/// Bytes in the path of a health check.
+pub const CHECK_PATH_BYTES_MAX: usize = 256;
+/// Largest weight of an application's connector group.
+pub const WEIGHT_MAX: u32 = 1_000;
 /// Default time for a broker to drain, in milliseconds: 8 hours.
 pub const DRAIN_MS_DEFAULT: u64 = 8 * 3_600_000;
 /// Longest time for a broker to drain, in milliseconds: 30 days.

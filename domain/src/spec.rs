@@ -4,6 +4,7 @@
 //! unchanged, so field numbers are permanent.
 
 mod channel;
+mod check;
 mod delegation;
 mod directory;
 mod edit;
@@ -25,6 +26,7 @@ use utoipa::ToSchema;
 use crate::name::Pattern;
 
 pub use channel::{Channel, ChannelType, MailTls};
+pub use check::{Check, CheckProtocol};
 pub use delegation::Delegation;
 pub use directory::{Codes, Directory, Enrolling, LOGIN_LIFE_S_DEFAULT, UserAttribute};
 pub use edit::Edit;
@@ -101,6 +103,16 @@ pub enum Object {
 }
 
 impl Object {
+    /// Returns true if it has a field that cluster version 5 added.
+    pub fn needs_version_5(&self) -> bool {
+        match self {
+            Self::Segment(it) => it.check.is_some() || it.balance || !it.weights.is_empty(),
+            Self::PortalGroup(it) => !it.region.is_empty(),
+            Self::Region(it) => !it.audit_boundary.is_empty(),
+            _ => false,
+        }
+    }
+
     /// The object as people write it: a policy in the short form without the Cedar text that it stands for.
     #[must_use]
     pub fn as_written(mut self) -> Self {
@@ -233,6 +245,10 @@ pub struct Region {
     /// Degrees east, -180 to 180.
     #[prost(double, tag = "3")]
     pub longitude: f64,
+    /// A label, such as `eu`. Brokers in this region copy audit records only to regions with the same label.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(string, tag = "4")]
+    pub audit_boundary: String,
 }
 
 /// A private domain.
@@ -358,6 +374,18 @@ pub struct Segment {
     #[schema(value_type = HealthChecks)]
     #[prost(enumeration = "HealthChecks", tag = "11")]
     pub health_checks: i32,
+    /// An HTTP or TLS health check; without one, connectors only open a TCP connection.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(message, optional, boxed, tag = "22")]
+    pub check: Option<Box<Check>>,
+    /// Spread users over all addresses of a host name, and keep each user on one.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(bool, tag = "23")]
+    pub balance: bool,
+    /// Share of users for each connector group, instead of the fastest path. A group with 0 is a standby.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(btree_map = "string, uint32", tag = "24")]
+    pub weights: BTreeMap<String, u32>,
     /// Names of groups whose members can approve or deny access requests, in addition to administrators.
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(string, repeated, tag = "12")]

@@ -227,7 +227,12 @@ pub fn put(object: spec::Object) -> ApplyPut {
 pub fn group_objects() -> Vec<ApplyPut> {
     vec![
         put(spec::Object::ConnectorGroup(spec::ConnectorGroup { name: "g".into(), region: "eu".into() })),
-        put(spec::Object::Region(spec::Region { name: "eu".into(), latitude: 50.0, longitude: 8.0 })),
+        put(spec::Object::Region(spec::Region {
+            name: "eu".into(),
+            latitude: 50.0,
+            longitude: 8.0,
+            ..Default::default()
+        })),
     ]
 }
 

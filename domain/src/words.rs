@@ -81,6 +81,14 @@ pub fn sentence(record: &Value, names: &Value) -> String {
     let bytes = || format!("{} up, {} down", size(number("/up_bytes")), size(number("/down_bytes")));
     match text("/kind") {
         "session.open" => format!("{} opened {}{}", who(), target(), through()),
+        "session.move" if record["reason"] == "connector_failed" => {
+            format!(
+                "{}'s session with {} was retried{}, because the first connector failed",
+                who(),
+                target(),
+                through()
+            )
+        }
         "session.move" => {
             format!(
                 "{}'s session with {} moved from {} to {} ({})",
@@ -144,6 +152,17 @@ pub fn sentence(record: &Value, names: &Value) -> String {
                 record["callers"].as_array().into_iter().flatten().filter_map(describe).collect();
             let label = if callers.is_empty() { "" } else { "; top callers: " };
             format!("the broker was overloaded and shed {} requests{label}{}", number("/count"), callers.join(", "))
+        }
+        "availability.change" if record["reason"].is_string() => {
+            let part =
+                |word, path| if text(path).is_empty() { String::new() } else { format!(" {word} {}", text(path)) };
+            let change = match record["status"].as_str() {
+                Some("ejected") => "was ejected",
+                Some("restored") => "is no longer ejected",
+                _ => "is now part of a wider failure",
+            };
+            let scope = part("for", "/host") + &part("at", "/destination");
+            format!("connector {} {change}{scope} ({})", text("/object_name"), text("/reason"))
         }
         "availability.change" => {
             let change = match text("/status") {

@@ -19,3 +19,5 @@ pub const RESTS: &str = "rests";
 pub const AUTHORITIES: &str = "authorities";
 /// A portal can serve phones. Others are not sent the WireGuard key.
 pub const PHONES: &str = "phones";
+/// A connector runs HTTP and TLS health checks, and balances instances.
+pub const INSTANCES: &str = "instances";

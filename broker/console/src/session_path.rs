@@ -55,6 +55,10 @@ pub(super) async fn page(visitor: Visitor, Query(Which { id }): Query<Which>) ->
                 let detail = format!("from {}, allowed by {}", open.about.party.source, open.about.policies.join(", "));
                 (Some(open.about), format!("Opened through {broker}"), detail)
             }
+            Some(Record::SessionMove(moved)) if moved.reason == selvedge_api::record::SessionMove::CONNECTOR_FAILED => {
+                let what = format!("Retried through connector {}", moved.decision.about.connector_name);
+                (Some(moved.decision.about), what, "the first connector failed before any data was sent".to_owned())
+            }
             Some(Record::SessionMove(moved)) => {
                 moves += 1;
                 let what = format!("Moved from {} to {}", moved.from_broker_name, moved.to_broker_name);

@@ -125,6 +125,7 @@ fn table(
         (&[], totals.overdue_after(BULK_ROUND_MAX)),
         (&[], Job::restarting("lost-brokers", context.exporter.clone(), Exporter::run_for_others)),
         (&[], Job::restarting("availability-metric", jobs(), alerts::measure_availability)),
+        (&[], Job::restarting("ejections", jobs(), alerts::record_ejections)),
         (&[], Job::restarting("ca-expiry", jobs(), ca::measure_expiry)),
         (&[Issuer, Lease], Job::restarting("ca-rotation", jobs(), ca::drive)),
         (&[Leader, Lease], Job::restarting("rollouts", jobs(), updates::drive)),

@@ -97,7 +97,7 @@ pub(super) fn opened_at(observed: &Observed, broker: usize) -> Vec<u64> {
     own.map(|line| line.record.started_ms.saturating_sub(observed.origin_unix_ms)).collect()
 }
 
-fn writer(observed: &Observed, stream: &str) -> Option<usize> {
+pub(super) fn writer(observed: &Observed, stream: &str) -> Option<usize> {
     observed.nodes.get(&stream.parse::<StreamId>().ok()?.broker).copied()
 }
 
@@ -118,6 +118,6 @@ fn opens<'a>(
     observed.received.iter().filter(move |line| is(&line.record)).map(|line| (&line.stream, &line.record))
 }
 
-fn of_kind<'a>(observed: &'a Observed, kind: &'a str) -> impl Iterator<Item = &'a AuditRecord> {
+pub(super) fn of_kind<'a>(observed: &'a Observed, kind: &'a str) -> impl Iterator<Item = &'a AuditRecord> {
     observed.received.iter().map(|line| &line.record).filter(move |record| record.kind == kind)
 }

@@ -48,7 +48,12 @@ pub(super) fn health(deployment: &Deployment, observed: &Observed) -> Vec<String
             .filter(|it| it.overlap_ms(health.begin_ms.saturating_sub(LINGER_MS), health.end_ms) > 0)
             .collect();
         let is_wrong_cause = |finding: &&Finding| match &*finding.kind {
+            // On a saturated machine, links and connectors really are slow.
+            "link_slow" | "connector_ejected" if observed.overload().is_some() => false,
             "link_slow" => !recent.iter().any(|fault| fault.action.is_of_links()),
+            "connector_ejected" => !observed.faults.iter().any(|fault| {
+                fault.action.is_of_links() || fault.hit.iter().any(|it| deployment.name(*it) == finding.subject)
+            }),
             "disk_slow" => !recent.iter().any(|fault| {
                 !fault.action.is_of_links() && fault.hit.iter().any(|it| deployment.name(*it) == finding.subject)
             }),

@@ -3,6 +3,7 @@
 mod audit;
 mod cluster;
 mod health;
+mod routing;
 mod sessions;
 #[cfg(test)]
 mod tests;
@@ -10,6 +11,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 pub(crate) use audit::{audit, find_brokers};
+pub(crate) use routing::not_reused;
 pub(crate) use sessions::paths;
 
 use crate::check;
@@ -180,7 +182,7 @@ fn recovery(deployment: &Deployment, observed: &Observed) -> Vec<String> {
     found.extend(observed.panics.iter().map(|(machine, line)| format!("{}: {line}", deployment.name(*machine))));
     // A broker stops by design if its disk fails, but not if it is slow or stalls briefly.
     let excuses = |fault: &Injected| match fault.action {
-        Action::SlowDisk(_) => false,
+        Action::SlowDisk(_) | Action::FreezeApp | Action::DegradeApp(_) => false,
         Action::StallDisk => fault.end_ms - fault.begin_ms >= DISK_STALL_LIMIT_MS,
         action => !action.is_of_links(),
     };
@@ -243,5 +245,7 @@ fn bounds(deployment: &Deployment, observed: &Observed, expect: Expect) -> Vec<S
         .chain(expect.elections.and_then(|count_max| cluster::elections(observed, count_max)))
         .chain(expect.lag.into_iter().flat_map(|bound| cluster::laggards(deployment, observed, bound.ms())))
         .chain(expect.avoided_within.into_iter().flat_map(|it| cluster::not_avoided(deployment, observed, it.ms())))
+        .chain(expect.misrouted.into_iter().flat_map(|most| routing::misrouted(deployment, observed, most)))
+        .chain(expect.reused_within.into_iter().flat_map(|it| not_reused(deployment, observed, it.ms())))
         .collect()
 }

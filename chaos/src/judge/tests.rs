@@ -231,3 +231,30 @@ fn elections_lag_and_the_use_of_a_faulty_broker_are_bounded() {
         ["15.0 s after `slow_disk`, fra-1 still led", "20.0 s after `slow_disk`, fra-1 still opened a session"]
     );
 }
+
+#[test]
+fn a_failing_connector_must_be_avoided_reported_and_used_again() {
+    let deployment = Deployment::parse("chaos.yaml", DEPLOYMENT).unwrap();
+    let open = |connector: &str| Received {
+        stream: selvedge_storage::audit::StreamId { broker: 7, boot: 1 }.to_string(),
+        seq: 1,
+        hash: String::new(),
+        record: AuditRecord {
+            kind: "session.open".to_owned(),
+            started_ms: 20_000,
+            connector_name: Some(connector.to_owned()),
+            ..AuditRecord::default()
+        },
+    };
+    let observed = Observed {
+        faults: vec![Injected { hit: [3].into(), ..fault(Action::FreezeApp) }],
+        nodes: [(7, BROKER)].into(),
+        received: ["fra-c1", "fra-c1", "fra-c2"].map(open).into(),
+        served: vec![(39_000, 3), (41_000, 4), (50_000, 3)],
+        ..Observed::default()
+    };
+    let exceeded = |expect| bounds(&deployment, &observed, serde_yaml_ng::from_str(expect).unwrap());
+    assert_eq!(exceeded("{misrouted: 2, reused_within: 11s}"), ["`health` did not report that fra-c1 was ejected"]);
+    assert_eq!(exceeded("misrouted: 1")[0], "fra-1 sent 2 sessions to fra-c1, more than 1");
+    assert_eq!(exceeded("reused_within: 9s"), ["fra-c1 was not used again within 9.0 s"]);
+}

@@ -1,5 +1,6 @@
 //! What users, a directory and an operator do during a run.
 
+pub(crate) mod applications;
 pub(crate) mod bulk;
 pub(crate) mod directory;
 pub(crate) mod sessions;
@@ -21,9 +22,9 @@ const SESSION_INTERVAL: Duration = Duration::from_millis(800);
 const REQUEST_INTERVAL: Duration = Duration::from_millis(400);
 
 /// Starts everything; it ends with `run.stop`.
-pub(crate) fn start(run: &Arc<Run>) -> anyhow::Result<()> {
+pub(crate) fn start(run: &Arc<Run>) {
     let deployment = &run.lab.deployment;
-    sessions::start_applications(run)?;
+    applications::start(run);
     for laptop in deployment.of_kind(Kind::Laptop) {
         for application in 0..deployment.applications.len() {
             run.spawn(sessions::keep_open(run.clone(), laptop, application));
@@ -39,7 +40,6 @@ pub(crate) fn start(run: &Arc<Run>) -> anyhow::Result<()> {
     run.spawn(watch::health(run.clone()));
     run.spawn(watch::own_delays(run.clone()));
     selvedge_proto::spawn(watch::processes(run.clone()));
-    Ok(())
 }
 
 /// Starts requests at a fixed rate, however long earlier ones take.

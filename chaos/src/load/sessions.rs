@@ -2,7 +2,6 @@
 //!
 //! **Shape:** a session begins with [`SHORT`], [`SSH`] or its index. After an index, each end sends frames: a number and the time.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,41 +23,38 @@ const REDIAL_PAUSE: Duration = Duration::from_millis(300);
 /// Longer than a client tries to open a session, and than a broker without a lease holds one by default.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Serves every application next to every connector.
-pub(super) fn start_applications(run: &Arc<Run>) -> anyhow::Result<()> {
-    let (deployment, network) = (&run.lab.deployment, &run.lab.network);
-    for connector in deployment.of_kind(Kind::Connector) {
-        for port in deployment.applications.iter().map(|application| application.port).collect::<BTreeSet<_>>() {
-            let (listener, run) = (network.listen(connector, network.local(connector, port))?, run.clone());
-            selvedge_proto::spawn(async move {
-                while let Ok((stream, _)) = listener.accept().await {
-                    selvedge_proto::spawn(serve(run.clone(), connector, stream));
-                }
-            });
-        }
-    }
-    Ok(())
-}
-
-async fn serve(run: Arc<Run>, connector: usize, mut stream: TcpStream) -> Option<()> {
+/// The application's end of a connection.
+pub(super) async fn serve(run: &Run, connector: usize, mut stream: TcpStream) -> Option<()> {
     let index = stream.read_u64().await.ok()?;
     if index == SHORT {
-        return stream.write_u64(SHORT).await.ok();
+        stream.read_exact(&mut run.applications.payload.clone()).await.ok()?;
+        return stream
+            .write_all(&[&(connector as u64).to_be_bytes()[..], &run.applications.payload].concat())
+            .await
+            .ok();
+    }
+    if index.to_be_bytes().starts_with(b"GET ") {
+        stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.ok()?;
+        return stream.read_to_end(&mut Vec::new()).await.ok().map(drop);
     }
     if index == SSH {
         return run.openssh.as_ref()?.serve(stream).await.inspect_err(|error| say(&format!("{error:#}"))).ok();
     }
     run.observed.lock().sessions.get_mut(index as usize)?.connector = Some(connector);
-    exchange(&run, index as usize, Side::Application, stream).await;
+    exchange(run, index as usize, Side::Application, stream).await;
     Some(())
 }
 
 /// One question and its answer, in a session of their own.
 pub(crate) async fn ask(run: &Run, laptop: usize, client: u16, application: usize) -> Result<(), Failure> {
     let ask = async {
+        let begin_ms = run.now_ms();
         let mut stream = dial(run, laptop, client, application).await?;
-        stream.write_u64(SHORT).await?;
-        ensure!(stream.read_u64().await? == SHORT, "unexpected response");
+        stream.write_all(&[&SHORT.to_be_bytes()[..], &run.applications.payload].concat()).await?;
+        let connector = stream.read_u64().await? as usize;
+        stream.read_exact(&mut run.applications.payload.clone()).await?;
+        ensure!(run.lab.deployment.of_kind(Kind::Connector).contains(&connector), "unexpected response");
+        run.observed.lock().served.push((begin_ms, connector));
         Ok(())
     };
     timeout(SHORT_TIMEOUT, ask).await.map_err(|_| Failure::Hung)?.map_err(|error| Failure::Error(error.to_string()))

@@ -32,6 +32,9 @@ pub struct Scenario {
     /// Leavers are disabled in the directory, instead of being added to a denied group.
     #[serde(default)]
     pub(crate) disable_users: bool,
+    /// The applications get HTTP health checks.
+    #[serde(default)]
+    pub(crate) http_checks: bool,
     pub(crate) faults: Vec<Fault>,
     #[serde(default)]
     pub(crate) expect: Expect,
@@ -55,6 +58,10 @@ pub(crate) struct Expect {
     pub(crate) lag: Option<Time>,
     /// Time after which a broker with a fault must neither lead nor open sessions.
     pub(crate) avoided_within: Option<Time>,
+    /// Most sessions that one broker sends to a connector during its fault.
+    pub(crate) misrouted: Option<usize>,
+    /// Time after its fault within which a connector must carry a new session.
+    pub(crate) reused_within: Option<Time>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -90,6 +97,10 @@ pub(crate) enum Action {
     /// Drops only the packets that the target sends.
     Mute,
     Degrade(Degradation),
+    /// A connector's applications accept connections, but do not answer.
+    FreezeApp,
+    /// Drops a connector's packets of more bytes to its applications.
+    DegradeApp(u16),
     /// Applies policies of this many bytes.
     Apply(u64),
     RotateCa,
@@ -108,6 +119,8 @@ pub(crate) struct Degradation {
     pub(crate) bits_per_s: Option<u64>,
     /// Packets of more bytes are dropped, without an ICMP message.
     pub(crate) mtu: Option<u16>,
+    /// Only the target's packets are affected.
+    pub(crate) is_one_way: bool,
 }
 
 /// A fault of all brokers that only an administrator can cure.
@@ -150,6 +163,8 @@ impl Action {
             Self::Block => "block",
             Self::Mute => "mute",
             Self::Degrade(_) => "degrade",
+            Self::FreezeApp => "freeze_app",
+            Self::DegradeApp(_) => "degrade_app",
             Self::Apply(_) => "apply",
             Self::Disaster(Disaster::Restore { .. }) => "restore",
             Self::Disaster(Disaster::RollBack) => "roll_back",
@@ -180,6 +195,7 @@ impl Action {
             | Self::StallDisk
             | Self::SlowDisk(_)
             | Self::Overload => (&[Broker], "brokers"),
+            Self::FreezeApp | Self::DegradeApp(_) => (&[Connector], "connectors"),
             Self::Move => (&[Laptop], "laptops"),
             _ => (&[Broker, Connector, Laptop, Receiver], "some of the machines: `others` belongs after `from`"),
         }
@@ -298,6 +314,8 @@ struct Written {
     block: Option<Target>,
     mute: Option<Target>,
     degrade: Option<Target>,
+    freeze_app: Option<Target>,
+    degrade_app: Option<Target>,
     restore: Option<Target>,
     roll_back: Option<Target>,
     clock_ahead: Option<Target>,
@@ -313,6 +331,7 @@ struct Written {
     round_trip: Option<Time>,
     bandwidth: Option<Bandwidth>,
     mtu: Option<u16>,
+    one_way: Option<bool>,
     sync: Option<Time>,
     file: Option<Damaged>,
     renewed: Option<bool>,
@@ -370,6 +389,7 @@ impl TryFrom<Written> for Fault {
             round_trip: or_zero(it.round_trip),
             bits_per_s: it.bandwidth.as_ref().map(|bandwidth| bandwidth.0),
             mtu: it.mtu,
+            is_one_way: it.one_way == Some(true),
         });
         let actions = [
             (Action::Kill, it.kill),
@@ -388,6 +408,8 @@ impl TryFrom<Written> for Fault {
             (Action::Block, it.block),
             (Action::Mute, it.mute),
             (degrade, it.degrade),
+            (Action::FreezeApp, it.freeze_app),
+            (Action::DegradeApp(it.mtu.unwrap_or(0)), it.degrade_app),
             (Action::RotateCa, it.rotate_ca),
             (Action::Disaster(Disaster::Restore { is_renewed: it.renewed == Some(true) }), it.restore),
             (Action::Disaster(Disaster::RollBack), it.roll_back),
@@ -408,7 +430,8 @@ impl TryFrom<Written> for Fault {
             ("delay", it.delay.is_some(), is_degrade),
             ("round_trip", it.round_trip.is_some(), is_degrade),
             ("bandwidth", it.bandwidth.is_some(), is_degrade),
-            ("mtu", it.mtu.is_some(), is_degrade),
+            ("mtu", it.mtu.is_some(), is_degrade || matches!(action, Action::DegradeApp(_))),
+            ("one_way", it.one_way.is_some(), is_degrade),
             ("sync", it.sync.is_some(), matches!(action, Action::SlowDisk(_))),
             ("file", it.file.is_some(), matches!(action, Action::Corrupt(_))),
             ("renewed", it.renewed.is_some(), matches!(action, Action::Disaster(Disaster::Restore { .. }))),
@@ -419,10 +442,14 @@ impl TryFrom<Written> for Fault {
             }
         }
         match action {
-            Action::Degrade(degradation) if degradation == Degradation::default() => {
+            Action::Degrade(degradation)
+                if (Degradation { is_one_way: false, ..degradation }) == Degradation::default() =>
+            {
                 return Err("`degrade` needs `loss`, `delay`, `round_trip`, `bandwidth` or `mtu`".to_owned());
             }
-            Action::Degrade(Degradation { mtu: Some(mtu), .. }) if !MTU_BYTES.contains(&mtu) => {
+            Action::Degrade(Degradation { mtu: Some(mtu), .. }) | Action::DegradeApp(mtu)
+                if !MTU_BYTES.contains(&mtu) =>
+            {
                 return Err(format!("`mtu` must be from {} to {} bytes", MTU_BYTES.start(), MTU_BYTES.end()));
             }
             Action::SlowDisk(Duration::ZERO) => {

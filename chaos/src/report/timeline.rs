@@ -38,7 +38,12 @@ pub(crate) fn describe(deployment: &Deployment, fault: &Injected) -> String {
     };
     match fault.action {
         Action::Cut(Some(every)) => format!("partition {hit} from {from}, every {}", seconds(every.as_millis() as u64)),
+        Action::Degrade(degradation) if degradation.is_one_way => {
+            format!("{} from {hit} to {from}", effects(degradation))
+        }
         Action::Degrade(degradation) => format!("{} between {hit} and {from}", effects(degradation)),
+        Action::FreezeApp => format!("freeze the applications of {hit}"),
+        Action::DegradeApp(mtu) => format!("drop packets over {mtu} bytes from {hit} to its applications"),
         Action::Apply(bytes) => format!("apply {} KB of policies", bytes / 1_000),
         Action::SlowDisk(delay) => format!("add {} ms to each sync of {hit}", delay.as_millis()),
         Action::Block => format!("block connections from {hit} to {from}"),
@@ -51,7 +56,7 @@ pub(crate) fn describe(deployment: &Deployment, fault: &Injected) -> String {
     }
 }
 
-fn effects(Degradation { loss_percent, delay, round_trip, bits_per_s, mtu }: Degradation) -> String {
+fn effects(Degradation { loss_percent, delay, round_trip, bits_per_s, mtu, .. }: Degradation) -> String {
     let effects = [
         (loss_percent > 0).then(|| format!("drop {loss_percent} % of packets")),
         mtu.map(|mtu| format!("drop packets over {mtu} bytes")),

@@ -31,7 +31,7 @@ mod welcome;
 pub(crate) use join::{Join, join};
 pub(crate) use leave::{Leave, leave, retire_replaced};
 #[cfg(feature = "broker")]
-pub use service::{broker_uid, machine_services};
+pub use service::{broker_uid, machine_services, service_proxy};
 pub use service::{enrolled_dirs, installed};
 #[cfg(feature = "broker")]
 pub use set_aside::SetAside;

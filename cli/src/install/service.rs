@@ -256,9 +256,9 @@ pub fn broker_uid() -> Option<u32> {
     Service::of(Kind::Broker).uid()
 }
 
-/// The connector, gateway, agent and portal of this machine, if they are set up.
+/// The connector, gateway, agent and portal of this machine, if they are set up, with their configuration files.
 #[cfg(feature = "broker")]
-pub fn machine_services() -> Vec<selvedge_broker::ops::doctor::Service> {
+pub fn machine_services() -> Vec<(selvedge_broker::ops::doctor::Service, PathBuf)> {
     let services = [Kind::Connector, Kind::Gateway, Kind::Agent, Kind::Portal].map(Service::of);
     let describe = |service: &Service| selvedge_broker::ops::doctor::Service {
         role: service.role,
@@ -270,7 +270,17 @@ pub fn machine_services() -> Vec<selvedge_broker::ops::doctor::Service> {
     let is_idle = |it: &Service| {
         it.role == "portal" && matches!(selvedge_link::state::identity_path(&it.state()).try_exists(), Ok(false))
     };
-    services.iter().filter(|it| it.config().exists() && it.state().exists() && !is_idle(it)).map(describe).collect()
+    let set_up = services.iter().filter(|it| it.config().exists() && it.state().exists() && !is_idle(it));
+    set_up.map(|it| (describe(it), it.config())).collect()
+}
+
+/// The URL of the proxy that the services use.
+#[cfg(feature = "broker")]
+pub fn service_proxy() -> Option<String> {
+    let text = std::fs::read_to_string(ENVIRONMENT).ok()?;
+    let is_proxy = |name: &str| ["https_proxy", "all_proxy"].contains(&&*name.trim().to_lowercase());
+    let (_, url) = text.lines().filter_map(|line| line.split_once('=')).find(|(name, _)| is_proxy(name))?;
+    Some(url.trim().trim_matches(['\'', '"']).to_owned())
 }
 
 /// As `sd_booted`.

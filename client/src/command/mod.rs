@@ -158,6 +158,12 @@ pub enum Command {
         #[arg(long)]
         all: bool,
     },
+    /// Check each step from this machine to its brokers; exits with 1 on warnings, 2 on errors
+    #[command(arg = output::json_flag())]
+    Doctor {
+        #[command(flatten)]
+        seat: Seat,
+    },
     #[command(about = os::RESTORE_HELP)]
     Restore {
         #[command(flatten)]
@@ -424,6 +430,11 @@ async fn act(command: Command, context: Option<&str>) -> anyhow::Result<ExitCode
             }
             Ok(if steps.have_passed() { ExitCode::SUCCESS } else { ExitCode::from(crate::terminal::NO) })
         }
+        Command::Doctor { seat } => {
+            let (dir, mut found) = (enrolled_state_dir(seat.state, &seat.profile.name)?, Default::default());
+            selvedge_link::doctor::examine(&dir, &seat.via.into_iter().collect(), &mut found).await;
+            crate::terminal::doctor::print(&found, false)
+        }
         Command::Bypass { target, profile } => {
             let (host, port) = host_and_port(&target)?;
             up::ThroughSocket(&profile.name).bypass(host, port).await?;
@@ -489,6 +500,11 @@ fn enrolled_state_dir(given: Option<PathBuf>, profile: &Profile) -> anyhow::Resu
     let own = state_dir(given, profile)?;
     let service = service_state(profile);
     Ok(if is_default && !own.exists() && service.exists() { service } else { own })
+}
+
+/// The state directory of this user's client or of the machine's, if there is one.
+pub fn enrolled_dir() -> Option<PathBuf> {
+    enrolled_state_dir(None, &Profile::default()).ok().filter(|dir| dir.exists())
 }
 
 fn service_state(profile: &Profile) -> PathBuf {

@@ -1,6 +1,7 @@
 //! What the two programs, `selvedge` and `selvedge-client`, share: start and exit codes, output, logs, contexts, signals.
 
 pub mod context;
+pub mod doctor;
 pub mod duration;
 pub mod grammar;
 mod log_line;

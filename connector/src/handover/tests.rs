@@ -27,7 +27,7 @@ async fn handover(paused_ms: u64) -> (Handover, TcpStream) {
     assert_eq!(held.snapshot(), Some(held::Snapshot::example(paused_ms)));
     let (stream, carrier) = resume::pair(Gate::Closed);
     stream.begin_with(b"unacknowledged");
-    role.successor.pass_session(&entry, &held, App::Tcp(socket, Default::default()), &carrier).unwrap();
+    role.successor.pass_session(&entry, &held, App::Tcp(socket, Default::default(), None), &carrier).unwrap();
     (collect(&role).await, listener.accept().await.unwrap().0)
 }
 

@@ -320,7 +320,12 @@ impl Body {
     pub fn since_version(&self) -> u32 {
         match self {
             #[cfg(feature = "next")]
-            Self::RenameToken(_) => 5,
+            Self::RenameToken(_) => 6,
+            Self::Apply(apply)
+                if apply.puts.iter().flat_map(|put| &put.object).any(crate::spec::Object::needs_version_5) =>
+            {
+                5
+            }
             Self::SignOutUser(_)
             | Self::AdoptMade(_)
             | Self::SetEndDate(_)

@@ -25,7 +25,7 @@ fn samples() -> Vec<Body> {
         references: vec![PolicyReference { kind: text("Group"), name: text("sales") }],
     };
     let objects = [
-        Object::Region(spec::Region { name: text("eu"), latitude: 50.1, longitude: -8.6 }),
+        Object::Region(spec::Region { name: text("eu"), latitude: 50.1, longitude: -8.6, ..Default::default() }),
         Object::Zone(spec::Zone { name: text("corp.test"), pass: false, search: false }),
         Object::ConnectorGroup(spec::ConnectorGroup { name: text("eu"), region: text("eu") }),
         Object::SegmentGroup(spec::SegmentGroup { name: text("sales"), ..Default::default() }),

@@ -502,7 +502,7 @@ structs! {
     Forget { rows: Vec<RowKey> }
     RowKey { table: Byte, key: Bytes }
     SetLimit { limit: Place<6>, value: u64 }
-    Region { name: String, latitude: f64, longitude: f64 }
+    Region { name: String, latitude: f64, longitude: f64 } + { audit_boundary }
     Zone { name: String } + { pass, search }
     ConnectorGroup { name: String, region: String }
     SegmentGroup { name: String } + { renamed_from }
@@ -517,7 +517,10 @@ structs! {
         groups: Vec<String>,
         idle_timeout_s: u32,
         absolute_timeout_s: u32,
-    } + { health_checks, owners, internet, hold_s, regions, preferred_regions, published_by, renamed_from, disabled }
+    } + {
+        health_checks, check, balance, weights, owners, internet, hold_s, regions, preferred_regions, published_by,
+        renamed_from, disabled
+    }
     Policy { name: String, cedar: String, simulate: bool } + { allow, deny, tests, expires }
     Receiver { name: String, address: String, tls_ca: String, tls_name: String } + {
         protocol, format, tls, tls_certificate, tls_key, framing, token, path, hec, topic, user, password, sasl, lss,

@@ -44,7 +44,7 @@ pub use policy::publish::Publication;
 use policy::{address, apply, approval, portal, publish};
 
 /// The newest rules version that this build supports.
-pub const VERSION: u32 = if cfg!(feature = "next") { 5 } else { 4 };
+pub const VERSION: u32 = if cfg!(feature = "next") { 6 } else { 5 };
 /// The rules version of clusters whose first command does not specify one.
 const VERSION_FIRST: u32 = 1;
 

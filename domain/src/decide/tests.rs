@@ -221,8 +221,18 @@ fn a_command_rejected_halfway_leaves_nothing_behind() {
     // A group is deleted, a region changed and another created before the segment is rejected, because it refers to
     // that group.
     let Body::Apply(mut change) = apply(vec![
-        put(spec::Object::Region(spec::Region { name: "eu".into(), latitude: 1.0, longitude: 2.0 })),
-        put(spec::Object::Region(spec::Region { name: "us".into(), latitude: 1.0, longitude: 2.0 })),
+        put(spec::Object::Region(spec::Region {
+            name: "eu".into(),
+            latitude: 1.0,
+            longitude: 2.0,
+            ..Default::default()
+        })),
+        put(spec::Object::Region(spec::Region {
+            name: "us".into(),
+            latitude: 1.0,
+            longitude: 2.0,
+            ..Default::default()
+        })),
         segment("lonely", "lonely.internal", "443"),
     ]) else {
         unreachable!("`apply` makes an `Apply`")

@@ -138,15 +138,17 @@ impl Document<'_> {
             return Err(self.wrong(at, &why));
         }
         let object = match kind {
-            Kind::Region => match fields.get("name").and_then(Value::as_str).filter(|_| fields.len() == 1) {
-                Some(name) => Object::Region(known_region(name).ok_or_else(|| {
-                    self.wrong(
-                        line,
-                        &format!("`{name}` is not a well-known city or cloud region: add `latitude` and `longitude`"),
-                    )
-                })?),
-                None => Object::Region(self.fields(kind, kind_line, fields)?),
-            },
+            Kind::Region => {
+                let is_short = fields.len() == 1 + usize::from(fields.contains_key("audit_boundary"));
+                if let Some(name) = fields.get("name").and_then(Value::as_str).filter(|_| is_short) {
+                    let why =
+                        format!("`{name}` is not a well-known city or cloud region: add `latitude` and `longitude`");
+                    let known = known_region(name).ok_or_else(|| self.wrong(line, &why))?;
+                    fields.insert("latitude".into(), known.latitude.into());
+                    fields.insert("longitude".into(), known.longitude.into());
+                }
+                Object::Region(self.fields(kind, kind_line, fields)?)
+            }
             Kind::Zone => Object::Zone(self.fields(kind, kind_line, fields)?),
             Kind::ConnectorGroup => Object::ConnectorGroup(self.fields(kind, kind_line, fields)?),
             Kind::SegmentGroup => Object::SegmentGroup(self.fields(kind, kind_line, fields)?),
@@ -247,12 +249,20 @@ fn as_meant(mut fields: Mapping) -> Mapping {
         }
     }
     let is_number = |name: &str| name.ends_with("_s") || matches!(name, "latitude" | "longitude" | "port");
-    for (_, value) in fields.iter_mut().filter(|(name, _)| name.as_str().is_some_and(is_number)) {
-        if let Some(Value::Number(number)) = value.as_str().and_then(|text| serde_yaml_ng::from_str(text.trim()).ok()) {
-            *value = Value::Number(number);
+    for (name, value) in &mut fields {
+        match (name.as_str(), value) {
+            (Some("check" | "weights"), Value::Mapping(inner)) => inner.values_mut().for_each(unquote_number),
+            (Some(name), value) if is_number(name) => unquote_number(value),
+            _ => {}
         }
     }
     fields
+}
+
+fn unquote_number(value: &mut Value) {
+    if let Some(Value::Number(number)) = value.as_str().and_then(|text| serde_yaml_ng::from_str(text.trim()).ok()) {
+        *value = Value::Number(number);
+    }
 }
 
 /// Formats an object as a YAML document, without fields that have their default value.

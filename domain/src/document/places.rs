@@ -73,7 +73,12 @@ pub fn known_region(name: &str) -> Option<Region> {
     PLACES.lines().find_map(|line| {
         let mut words = line.split_whitespace();
         let (latitude, longitude) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
-        words.any(|word| word == lower || word == city).then(|| Region { name: name.to_owned(), latitude, longitude })
+        words.any(|word| word == lower || word == city).then(|| Region {
+            name: name.to_owned(),
+            latitude,
+            longitude,
+            ..Default::default()
+        })
     })
 }
 

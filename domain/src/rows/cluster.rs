@@ -106,6 +106,9 @@ pub struct Region {
     /// Degrees east.
     #[prost(double, tag = "4")]
     pub longitude: f64,
+    /// See [`State::may_copy_audit`](crate::State::may_copy_audit). Since version 5.
+    #[prost(string, tag = "5")]
+    pub audit_boundary: String,
 }
 by_id!(Region, Table::Region, |r| vec![IndexKey::name(&r.name)]);
 

@@ -114,6 +114,15 @@ pub struct Segment {
     /// Only a lead has disabled it, so a lead may enable it.
     #[prost(bool, tag = "31")]
     pub disabled_by_lead: bool,
+    /// Since version 5.
+    #[prost(message, optional, boxed, tag = "32")]
+    pub check: Option<Box<spec::Check>>,
+    /// Connectors spread users over the addresses of a name. Since version 5.
+    #[prost(bool, tag = "33")]
+    pub balance: bool,
+    /// Empty, or one for each of `connector_groups`. Since version 5.
+    #[prost(uint32, repeated, tag = "34")]
+    pub weights: Vec<u32>,
 }
 by_id!(Segment, Table::Segment, |r| {
     let mut keys = vec![IndexKey::name(&r.name)];
@@ -158,6 +167,20 @@ impl Segment {
         self.preferred_regions.is_empty() || self.preferred_regions.iter().any(|own| own.eq_ignore_ascii_case(region))
     }
 
+    /// The hosts that connectors can check: exact names and single addresses.
+    pub fn checked_hosts(&self) -> impl Iterator<Item = String> {
+        let single = self.networks.iter().filter_map(|network| {
+            let network = crate::segment::parse_network(network)?;
+            (network.prefix_len() == network.max_prefix_len()).then(|| network.addr().to_string())
+        });
+        self.hosts.iter().filter(|host| !host.starts_with('*')).cloned().chain(single)
+    }
+
+    /// The ports that connectors can check: single TCP ports.
+    pub fn checked_ports(&self) -> impl Iterator<Item = u32> {
+        self.ports.iter().filter(|it| it.transport() == Transport::Tcp && it.first == it.last).map(|it| it.first)
+    }
+
     /// The segment as users write it.
     pub fn spec(&self, state: &State) -> spec::Segment {
         let port = |range: &PortRange| match range.first == range.last {
@@ -169,6 +192,7 @@ impl Segment {
         let seconds = |ms: u64| u32::try_from(ms / 1_000).unwrap_or(u32::MAX);
         let connector_group = |id: &Id| state.by_id::<ConnectorGroup>(*id).map(|row| row.name);
         let group = |id: &Id| state.by_id::<SegmentGroup>(*id).map(|row| row.name);
+        let weight = |(id, weight): (&Id, &u32)| Some((connector_group(id)?, *weight));
         spec::Segment {
             name: self.name.clone(),
             hosts: self.hosts.clone(),
@@ -181,6 +205,9 @@ impl Segment {
             idle_timeout_s: seconds(self.idle_ms),
             absolute_timeout_s: seconds(self.absolute_ms),
             health_checks: self.health_checks,
+            check: self.check.clone(),
+            balance: self.balance,
+            weights: self.connector_groups.iter().zip(&self.weights).filter_map(weight).collect(),
             owners: self.owners.iter().map(|owner| name_now(state, owner)).collect(),
             internet: self.internet,
             hold_s: self.hold_s,

@@ -29,6 +29,10 @@ pub struct PortalGroup {
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(uint32, tag = "4")]
     pub login_life_s: u32,
+    /// The region of its portals. They serve no application that is restricted to other `regions`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(string, tag = "5")]
+    pub region: String,
 }
 
 impl PortalGroup {

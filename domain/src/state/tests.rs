@@ -381,7 +381,12 @@ fn objects(a: usize, b: usize, c: usize, flag: bool) -> Apply {
     use spec::Object;
     let name = NAMES[a].to_owned();
     let group = NAMES[b % 2].to_owned();
-    let region = |name: &str| spec::Region { name: name.to_owned(), latitude: b as f64, longitude: c as f64 };
+    let region = |name: &str| spec::Region {
+        name: name.to_owned(),
+        latitude: b as f64,
+        longitude: c as f64,
+        ..Default::default()
+    };
     let connector_group = spec::ConnectorGroup { name: group.clone(), region: "eu".into() };
     let object = match c % 8 {
         7 => Object::Group(spec::Group { name: name.clone(), users: vec![NAMES[b].to_owned()], ..Default::default() }),

@@ -85,6 +85,7 @@ fn a_lead_changes_only_applications_and_plain_policies() {
         "{kind: Policy, name: open, allow: {anonymous: true, segments: [db]}}",
         r#"{kind: Policy, name: raw, cedar: 'permit(principal, action, resource in Segment::"db");'}"#,
         segment("new", "hosts: [new.pay.test], owners: [staff]", 443).as_str(),
+        segment("new", "hosts: [new.pay.test], check: {protocol: http}", 443).as_str(),
         segment("new", "hosts: [new.pay.test], renamed_from: hr", 443).as_str(),
     ] {
         assert_eq!(team.replica.refused(team.lead.clone(), put(yaml)), RejectedCode::Forbidden, "{yaml}");

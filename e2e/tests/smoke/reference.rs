@@ -39,12 +39,13 @@ const SUFFIXES: [&str; 25] = [
     "_watchers",
 ];
 /// Gauges without a unit.
-const BARE: [&str; 8] = [
+const BARE: [&str; 9] = [
     "selvedge_audit_unwritable",
     "selvedge_cluster_disk_slow",
     "selvedge_cluster_peer_detours",
     "selvedge_cluster_term",
     "selvedge_edge_tickets",
+    "selvedge_ejected",
     "selvedge_overload_level",
     "selvedge_secret_keys_missing",
     "selvedge_unavailable",

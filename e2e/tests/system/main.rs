@@ -69,6 +69,7 @@ mod reviews;
 mod rolled_back;
 mod rotation;
 mod routes;
+mod routing;
 mod run;
 mod scim;
 mod selftest;

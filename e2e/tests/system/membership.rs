@@ -149,7 +149,7 @@ fn the_leader_can_be_removed_and_a_learner_promoted() {
         serde_json::from_slice::<Value>(&status.stdout).is_ok_and(|status| status["leader_name"] == *next)
     });
     assert!(deployment.ok(&["cluster", "raise-version"]).contains("nothing to finalise"));
-    deployment.ok(&["cluster", "raise-version", "4"]);
+    deployment.ok(&["cluster", "raise-version", "5"]);
     deployment.ok(&["cluster", "limit", "key_uses", "7"]);
     assert_eq!(deployment.json(&["cluster", "limit", "--json"])["key_uses"], 7);
     let refused = deployment.run(&["cluster", "raise-version", "99"]);

@@ -33,7 +33,7 @@ const VERSION_3: Release = Release { commit: "d7d5ee2", then_s: 1_798_708_800 };
 /// 2027-01-03 02:30.
 const VERSION_4: Release = Release { commit: "e206132c", then_s: 1_798_943_400 };
 /// The newest version of the rules that this build supports.
-const NEWEST: u64 = 4;
+const NEWEST: u64 = 5;
 /// The sealed secrets of versions 2 to 4, by the variables from which their files read them.
 const SECRETS: [(&str, &str); 2] =
     [("RECEIVER_TOKEN", "receiver-token-of-the-fixture"), ("OIDC_SECRET", "oidc-secret-of-the-fixture")];

@@ -198,6 +198,10 @@ pub struct PathView {
     pub better_broker: Option<BetterView>,
     /// All paths, best first.
     pub candidates: Vec<CandidateView>,
+    /// Connectors and instances that are failing, with the reason and for how long.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub failing: Vec<String>,
 }
 
 /// A path through a broker and a connector.

@@ -44,6 +44,7 @@ kinds! {
     AgentOffline = "agent_offline", Agent, Visible;
     AgentRolledBack = "agent_rolled_back", Agent, Visible;
     AgentRulesTooLarge = "agent_rules_too_large", Agent, Masked;
+    ApplicationDegraded = "application_degraded", Application, Masked;
     ApplicationUnreachable = "application_unreachable", Application, Masked;
     AuditFilling = "audit_filling", Broker, Visible;
     AuditUnwritable = "audit_unwritable", Broker, Visible;
@@ -71,6 +72,7 @@ kinds! {
     ClusterRolledBack = "cluster_rolled_back", Cluster, Visible;
     CommandFailed = "command_failed", Broker, Visible;
     CommandSlow = "command_slow", Broker, Visible;
+    ConnectorEjected = "connector_ejected", Connector, Masked;
     ConnectorGroupDown = "connector_group_down", Connector, Visible;
     ConnectorGroupUnused = "connector_group_unused", Connector, Visible;
     ConnectorOffline = "connector_offline", Connector, Masked;

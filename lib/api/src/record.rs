@@ -311,7 +311,8 @@ pub struct SessionOpen {
     pub inputs: String,
 }
 
-/// A session was admitted again, and continues through this broker to the same connector.
+/// A session was admitted again, and continues through this broker to the same connector. Or, before its
+/// first byte, it went to its second choice of connector.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SessionMove {
     /// The new decision. Its `started_ms` is the session's.
@@ -331,6 +332,11 @@ pub struct SessionMove {
     pub up_bytes: u64,
     /// Bytes from the application.
     pub down_bytes: u64,
+}
+
+impl SessionMove {
+    /// The `reason` if the connector has changed.
+    pub const CONNECTOR_FAILED: &str = "connector_failed";
 }
 
 /// What a session has transferred since it was opened.
@@ -663,8 +669,8 @@ pub struct ShedCaller {
     pub count: u64,
 }
 
-/// Something went down, or its outage ended. Only the leader writes these.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Something went down, or its outage ended. The leader records outages, and each broker its ejections.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AvailabilityChange {
     /// `connector`, `connector_group`, `gateway`, `portal`, `agent`, `broker` or `application`.
     pub object: String,
@@ -672,10 +678,22 @@ pub struct AvailabilityChange {
     pub object_id: String,
     /// Its name when it went down.
     pub object_name: String,
-    /// `down`, `up`, or `removed` if it was taken out of service while down.
+    /// `down`, `up`, or `removed` if it was taken out of service while down; `ejected` or `restored`.
     pub status: String,
     /// When the outage was first noticed: cluster time in milliseconds.
     pub since_ms: Option<u64>,
+    /// Why it was ejected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    /// The host, if an ejection concerns one target.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
+    /// The port of that target.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub port: Option<u16>,
+    /// The address, if it concerns one instance.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub destination: Option<String>,
 }
 
 /// Records that a log receiver will never get.

@@ -244,6 +244,7 @@ impl End {
                 feature::PHONES,
                 feature::RESTS,
                 feature::AUTHORITIES,
+                feature::INSTANCES,
             ]
             .map(str::to_owned)
             .into(),
@@ -272,22 +273,7 @@ impl End {
         }
         let identity = self.identity.load();
         let config = tls::edge_client(&**identity, &self.anchors, alpn, Some(expected), &self.clock.source())?;
-        let server = server_name(broker)?;
-        let tls = TlsConnector::from(Arc::new(config));
-        let handshake = |stream: TcpStream| {
-            let (tls, server) = (tls.clone(), server.clone());
-            async move {
-                dial::prepare(&stream)?;
-                let began = Instant::now();
-                Ok((timeout(HANDSHAKE_TIMEOUT, tls.connect(server, stream)).await??, began.elapsed()))
-            }
-        };
-        let connected = Box::pin(self.ways.connect(broker.node, dial::target(&self.via, broker), &handshake)).await;
-        connected.map_err(|failure| match failure {
-            Failure::Connect(error) => Error::Connect(error),
-            Failure::Handshake(error) if error.kind() == io::ErrorKind::TimedOut => Error::Silent,
-            Failure::Handshake(error) => Error::Handshake(error),
-        })
+        connect_tls(config, broker, &self.via, &self.ways).await
     }
 
     /// Takes over a signed list that a broker has sent, if it is newer.
@@ -510,6 +496,31 @@ impl End {
     }
 }
 
+/// Opens a TLS connection to a broker's edge; also returns the round-trip time of the handshake.
+pub(crate) async fn connect_tls(
+    config: rustls::ClientConfig,
+    broker: &Broker,
+    via: &Via,
+    ways: &Ways,
+) -> Result<Connected<(TlsStream<TcpStream>, Duration)>, Error> {
+    let server = server_name(broker)?;
+    let tls = TlsConnector::from(Arc::new(config));
+    let handshake = |stream: TcpStream| {
+        let (tls, server) = (tls.clone(), server.clone());
+        async move {
+            dial::prepare(&stream)?;
+            let began = Instant::now();
+            Ok((timeout(HANDSHAKE_TIMEOUT, tls.connect(server, stream)).await??, began.elapsed()))
+        }
+    };
+    let connected = Box::pin(ways.connect(broker.node, dial::target(via, broker), &handshake)).await;
+    connected.map_err(|failure| match failure {
+        Failure::Connect(error) => Error::Connect(error),
+        Failure::Handshake(error) if error.kind() == io::ErrorKind::TimedOut => Error::Silent,
+        Failure::Handshake(error) => Error::Handshake(error),
+    })
+}
+
 /// Decodes and verifies the stored list of brokers.
 pub fn stored_brokers(state: &state::State) -> Result<BrokerList, enrol::Error> {
     let brokers = enrol::decode_brokers(&state.brokers)?;
@@ -626,7 +637,7 @@ impl Drop for Fenced {
     }
 }
 
-fn decode_knock(text: &str) -> Option<KnockKey> {
+pub(crate) fn decode_knock(text: &str) -> Option<KnockKey> {
     KnockKey::from_bytes(&STANDARD.decode(text).ok()?)
 }
 

@@ -12,6 +12,7 @@ pub mod contact;
 pub mod copy;
 pub mod dial;
 pub mod dns;
+pub mod doctor;
 pub mod end;
 pub mod enrol;
 pub mod flush;

@@ -3,11 +3,13 @@
 
 mod backoff;
 pub mod denial;
+pub mod doctor;
 pub mod limits;
 pub mod log_filter;
 pub mod name;
 pub mod networks;
 pub mod open_path;
+pub mod outlier;
 pub mod phone;
 mod place;
 pub mod printable;

@@ -45,6 +45,14 @@ pub fn quiet_for(socket: RawFd) -> Option<Duration> {
     info(socket).map(|info| Duration::from_millis(info.tcpi_last_data_recv.into()))
 }
 
+/// Consecutive retransmission timeouts of a TCP connection; `None` if it has nothing left to deliver.
+///
+/// A peer that has stopped reading closes its window, and the probes for that do not count.
+pub fn retransmissions(socket: RawFd) -> Option<u8> {
+    let info = info(socket)?;
+    (info.tcpi_unacked > 0 || info.tcpi_backoff > 0).then_some(info.tcpi_retransmits)
+}
+
 /// Switches a connection to BBR congestion control.
 pub fn use_bbr(stream: &tokio::net::TcpStream) -> io::Result<()> {
     socket2::SockRef::from(stream).set_tcp_congestion(b"bbr")

@@ -24,7 +24,7 @@ pub use clocks::{awake, since_boot};
 pub use files::{
     Exposure, RawSocket, create_private_dir, create_private_file, exposure, open_lock_file, raw_socket, sync_dir,
 };
-pub use probes::{congestion_controls, is_unreachable, quiet_for, use_bbr};
+pub use probes::{congestion_controls, is_unreachable, quiet_for, retransmissions, use_bbr};
 
 /// Returns true if this process may need the user's permission to reach the local network, as on macOS 15 unless it is root.
 pub(crate) fn needs_local_network_permission() -> bool {

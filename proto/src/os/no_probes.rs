@@ -23,3 +23,8 @@ pub fn congestion_controls(_list: &str) -> Option<String> {
 pub fn quiet_for(_socket: RawSocket) -> Option<Duration> {
     None
 }
+
+/// Consecutive retransmission timeouts of a TCP connection: unknown.
+pub fn retransmissions(_socket: RawSocket) -> Option<u8> {
+    None
+}

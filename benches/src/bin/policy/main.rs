@@ -2,6 +2,7 @@
 //! set. Both must reach the same verdicts.
 
 mod roles;
+mod select;
 mod simulate;
 
 use std::hint::black_box;
@@ -50,13 +51,21 @@ struct Args {
     /// Instead, find the fewest groups for the files in this directory, which have a user and a permission per line
     #[arg(long, value_name = "DIR")]
     roles: Option<PathBuf>,
+    /// Instead, measure only the selection of paths
+    #[arg(long)]
+    select: bool,
 }
 
 fn main() -> anyhow::Result<()> {
-    let Args { roles } = clap::Parser::parse();
+    let Args { roles, select } = clap::Parser::parse();
     println!("machine: {}; selvedge {}", machine::description(), env!("CARGO_PKG_VERSION"));
     if let Some(dir) = roles {
         return roles::measure(&dir);
+    }
+    let select_slope = select::slope()?;
+    if select {
+        println!("RESULT policy select_slope={select_slope:.2}");
+        return Ok(());
     }
     let few = Organisation::new(POLICIES_FEW)?.cold(REQUESTS / 10)?;
     let organisation = Organisation::new(POLICIES)?;
@@ -74,7 +83,7 @@ fn main() -> anyhow::Result<()> {
     );
     println!(
         "RESULT policy cold_p99_us={:.1} warm_p99_us={:.1} slope_10_to_10000={slope:.2} speedup_whole_set={:.0} \
-         simulate_s={broad_s:.1}",
+         simulate_s={broad_s:.1} select_slope={select_slope:.2}",
         p99(&cold),
         p99(&warm),
         median(&whole_set) / median(&cold),

@@ -79,8 +79,7 @@ impl Sender {
     fn holder(&self) -> Option<u64> {
         let (state, own) = (self.cluster.state(), self.cluster.node());
         let region = state.broker(own).map(|broker| broker.region);
-        let others = state.rows::<Broker>().filter(|broker| broker.node != own && !broker.removed);
-        let live = others.filter(|broker| self.routing.alive(broker.node));
+        let live = possible_holders(&state, own).filter(|broker| self.routing.alive(broker.node));
         let full = |broker: &Broker| self.full.get(&broker.node).filter(|until| Instant::now() < **until);
         let order =
             |broker: &Broker| (full(broker), Some(&broker.region) == region.as_ref(), broker.node.wrapping_sub(own));
@@ -89,10 +88,7 @@ impl Sender {
 
     /// Returns true if the cluster has no other broker that could ever keep a copy.
     fn is_alone(&self) -> bool {
-        let state = self.cluster.state();
-        state
-            .rows::<Broker>()
-            .all(|row| row.node == self.cluster.node() || row.removed || self.too_old.contains(&row.node))
+        possible_holders(&self.cluster.state(), self.cluster.node()).all(|row| self.too_old.contains(&row.node))
     }
 
     async fn copy_to(&self, holder: u64) -> Result<std::convert::Infallible, Status> {
@@ -163,11 +159,22 @@ impl Sender {
     }
 
     async fn store(&self, holder: u64, request: StoreRequest) -> Result<(), Status> {
+        // A boundary may be set while a backlog is being sent.
+        if !possible_holders(&self.cluster.state(), self.cluster.node()).any(|row| row.node == holder) {
+            return Err(Status::unavailable("the holder was removed, or is outside the audit boundary"));
+        }
         let mut client = CopiesClient::new(self.cluster.bulk_channel(holder));
         let timeout = REQUEST_TIMEOUT + transfer_time(request.records.iter().map(Vec::len).sum());
         let stored = tokio::time::timeout(timeout, client.store(request)).await;
         stored.map_err(|_| Status::deadline_exceeded("no answer"))?.map(drop)
     }
+}
+
+/// The other brokers within a broker's audit boundary.
+fn possible_holders(state: &State, own: u64) -> impl Iterator<Item = Broker> {
+    let region = state.broker(own).map(|broker| broker.region);
+    let is_inside = move |it: &Broker| region.as_ref().is_some_and(|from| state.may_copy_audit(from, &it.region));
+    state.rows::<Broker>().filter(move |it| it.node != own && !it.removed && is_inside(it))
 }
 
 /// Asks a broker how far its copies of another one's streams reach: the number of the next record, by boot.

@@ -76,7 +76,7 @@ pub(super) fn event(of: &Entry<'_>, host: &str, record: &Value) -> Value {
         }
         "availability.change" => {
             let reason = fields.text("/status");
-            let status = if reason == Some("down") { FAILURE } else { SUCCESS };
+            let status = if matches!(reason, Some("down" | "ejected" | "superseded")) { FAILURE } else { SUCCESS };
             let attributes = json!({ "start_time": fields.number("/since_ms", i64::MAX) });
             Meaning { status, reason, ..logged(BASE_EVENT, (99, kind), attributes) }
         }

@@ -60,6 +60,10 @@ impl Left {
             span = Some((span.map_or(stored.time_ms, |(first_ms, _)| first_ms), stored.time_ms));
             match serde_json::from_slice(stored.body()) {
                 Ok(Record::SessionOpen(record)) => begin(&mut open, record.session, record.about),
+                Ok(Record::SessionMove(record)) if record.reason == super::SessionMove::CONNECTOR_FAILED => {
+                    let decision = record.decision;
+                    open.entry(decision.session).and_modify(|(_, about)| *about = decision.about);
+                }
                 Ok(Record::SessionMove(record)) => begin(&mut open, record.decision.session, record.decision.about),
                 // A session that moves within one broker has its next leg before the last one is over.
                 Ok(Record::SessionTraffic(record)) if record.left => {

@@ -222,6 +222,7 @@ pub fn samples(now_ms: u64) -> Vec<Record> {
             object_name: text("test"),
             status: text("up"),
             since_ms: Some(now_ms),
+            ..AvailabilityChange::default()
         }),
         Record::ExportGap(ExportGap {
             receiver: text("0-6"),

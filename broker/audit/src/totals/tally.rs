@@ -67,7 +67,9 @@ impl Tally {
         let none = Counts::default();
         match record {
             Record::SessionOpen(open) => self.opened(at_ms, &open.about),
-            Record::SessionMove(moved) => self.used(at_ms, &moved.decision.about, "open"),
+            Record::SessionMove(moved) if moved.reason != crate::SessionMove::CONNECTOR_FAILED => {
+                self.used(at_ms, &moved.decision.about, "open")
+            }
             // The record of the broker that it has left may be later than that of its end.
             Record::SessionTraffic(traffic) if !traffic.left => self.used(at_ms, &traffic.about, "open"),
             Record::SessionLost(lost) => lost.about.iter().for_each(|about| self.used(at_ms, about, "lost")),

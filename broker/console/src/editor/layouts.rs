@@ -2,7 +2,9 @@
 
 use selvedge_domain::spec::Kind;
 
-use crate::form::Input::{Choice, Choices, Decimal, Flag, Lines, Name, Names, Pairs, Secret, Text, Whole, Words};
+use crate::form::Input::{
+    Choice, Choices, Decimal, Flag, Lines, Name, Names, Numbers, Pairs, Secret, Text, Whole, Words,
+};
 use crate::form::Source::{self, Facts, Groups, Objects, TimeZones, Users, Workloads};
 use crate::form::{Field, Layout, Section, folded, optional, required, section};
 
@@ -91,17 +93,39 @@ const SEGMENT: Layout = &[
         ],
     ),
     folded(
-        "Routing and timeouts",
+        "Health",
         "",
         &[
-            optional("regions", "Allowed regions", Names(Objects(Kind::Region)), ""),
-            optional("preferred_regions", "Preferred regions", Names(Objects(Kind::Region)), ""),
             optional(
                 "health_checks",
                 "Health checks",
                 Choice(&[("", "Continuous"), ("on_access", "On access"), ("never", "Never")]),
                 "",
             ),
+            required(
+                "check.protocol",
+                "Check protocol",
+                Choice(&[("", "TCP connection"), ("http", "HTTP"), ("https", "HTTPS"), ("tls", "TLS handshake")]),
+                "Certificates are not verified",
+            ),
+            optional("check.path", "Check path", Text, "Default: /"),
+            optional("check.status", "Expected status", Whole, "Default: 200 to 399"),
+            optional("check.port", "Check port", Whole, "Needed if the application has several ports"),
+        ],
+    ),
+    folded(
+        "Routing and timeouts",
+        "",
+        &[
+            optional("regions", "Allowed regions", Names(Objects(Kind::Region)), ""),
+            optional("preferred_regions", "Preferred regions", Names(Objects(Kind::Region)), ""),
+            optional(
+                "weights",
+                "Connector group weights",
+                Numbers,
+                "For example, cloud = 10. Default: the fastest path",
+            ),
+            optional("balance", "Balance users over the host's addresses", Flag, "Each user stays on one instance"),
             optional("idle_timeout_s", "Idle timeout", Whole, "In seconds. Default: no timeout"),
             optional("absolute_timeout_s", "Maximum session duration", Whole, "In seconds. Default: no limit"),
             optional(
@@ -190,6 +214,7 @@ const PORTAL_GROUP: Layout = &[section(
         ),
         optional("port", "Port", Whole, "Default: 443"),
         optional("login_life_s", "Sign-in lifetime", Whole, "In seconds. Default: 8 hours"),
+        optional("region", "Region", Name(Objects(Kind::Region)), "Where its portals decrypt traffic"),
     ],
 )];
 
@@ -383,6 +408,12 @@ const REGION: Layout = &[section(
         NAME,
         required("latitude", "Latitude", Decimal, "Degrees north, such as 50.1"),
         required("longitude", "Longitude", Decimal, "Degrees east, such as 8.7"),
+        optional(
+            "audit_boundary",
+            "Audit boundary",
+            Text,
+            "A label, such as eu. Audit records are copied only to regions with the same label",
+        ),
     ],
 )];
 

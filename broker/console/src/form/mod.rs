@@ -53,6 +53,8 @@ pub(super) enum Input {
     Names(Source),
     /// A map with a box for each `name = value`. A name that is repeated has a list of values.
     Pairs(Source),
+    /// The same with whole numbers as values.
+    Numbers,
 }
 
 pub(super) const fn section(title: &'static str, fields: &'static [Field]) -> Section {
@@ -96,6 +98,7 @@ pub(super) fn filled(layout: Layout, text: &str) -> Values {
             Input::Words => vec!["443, no".to_owned()],
             Input::Names(_) => vec![text.to_owned(), "other".to_owned()],
             Input::Pairs(_) => vec![format!("a = {text}")],
+            Input::Numbers => vec!["a = 7".to_owned()],
         };
         typed.iter().for_each(|text| values.add(&key, text));
     }

@@ -158,7 +158,8 @@ impl Values {
         let likely = fields(layout).filter_map(|(key, field)| Some((likeness(&key, field)?, key)));
         let key = likely.min_by_key(|(points, _)| std::cmp::Reverse(*points)).map(|(_, key)| key);
         let labelled = fields(layout).fold(message.to_owned(), |text, (_, field)| {
-            text.replace(&format!("`{}`", field.leaf()), &format!("“{}”", field.label))
+            let label = format!("“{}”", field.label);
+            text.replace(&format!("`{}`", field.leaf()), &label).replace(&format!("`{}`", field.path), &label)
         });
         // A value at the beginning must not get a capital letter.
         let why = match labelled.strip_prefix('`') {
@@ -207,6 +208,11 @@ impl Field {
             Input::Words => words(text).collect(),
             Input::Choices(_) | Input::Names(_) => texts.into(),
             Input::Pairs(_) => map_of(&texts).ok_or("Use the format name = value")?.into(),
+            Input::Numbers => {
+                let number = |(name, value): (String, Value)| Some((name, value.as_str()?.parse::<u32>().ok()?));
+                let numbers: Option<Value> = map_of(&texts).and_then(|map| map.into_iter().map(number).collect());
+                numbers.ok_or("Use the format name = number, with each name once")?
+            }
         })
     }
 
@@ -215,7 +221,7 @@ impl Field {
             (_, Value::Null | Value::Bool(false)) => Vec::new(),
             (Input::Secret, _) => vec![STORED.to_owned()],
             (Input::Words, _) => vec![items(value).join(", ")],
-            (Input::Pairs(_), Value::Object(map)) => map
+            (Input::Pairs(_) | Input::Numbers, Value::Object(map)) => map
                 .iter()
                 .flat_map(|(name, value)| items(value).into_iter().map(move |item| format!("{name} = {item}")))
                 .collect(),
@@ -232,7 +238,7 @@ impl Field {
         match self.input {
             Input::Flag | Input::Secret => false,
             Input::Words => words(text).any(is_it),
-            Input::Pairs(_) => text.splitn(2, '=').any(is_it),
+            Input::Pairs(_) | Input::Numbers => text.splitn(2, '=').any(is_it),
             _ => is_it(text),
         }
     }
@@ -242,7 +248,8 @@ impl Field {
     }
 
     fn is_called(&self, name: &str) -> bool {
-        self.path.split('.').any(|part| part.replace('_', "").eq_ignore_ascii_case(&name.replace('_', "")))
+        self.path == name
+            || self.path.split('.').any(|part| part.replace('_', "").eq_ignore_ascii_case(&name.replace('_', "")))
     }
 }
 

@@ -92,7 +92,7 @@ impl Control {
     }
 
     fn is_list(&self) -> bool {
-        matches!(self.field.input, Input::Names(_) | Input::Pairs(_))
+        matches!(self.field.input, Input::Names(_) | Input::Pairs(_) | Input::Numbers)
     }
 
     /// Where to ask for suggestions.

@@ -49,7 +49,12 @@ impl Organisation {
             })
         };
         let mut objects = vec![
-            spec::Object::Region(spec::Region { name: "eu".into(), latitude: 50.0, longitude: 8.0 }),
+            spec::Object::Region(spec::Region {
+                name: "eu".into(),
+                latitude: 50.0,
+                longitude: 8.0,
+                ..Default::default()
+            }),
             spec::Object::ConnectorGroup(spec::ConnectorGroup { name: "dc".into(), region: "eu".into() }),
             spec::Object::SegmentGroup(spec::SegmentGroup { name: "office".into(), ..Default::default() }),
         ];

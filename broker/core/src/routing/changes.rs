@@ -4,6 +4,7 @@
 //! sender has; until then, it forgets nothing that the sender still has.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use prost::Message as _;
 use selvedge_domain::Id;
@@ -132,7 +133,7 @@ pub(super) struct Lists {
 
 impl Lists {
     /// Takes the changes out of a message, unless they do not continue those that are known.
-    pub(super) fn take(&mut self, told: &mut SoftState) {
+    pub(super) fn take(&mut self, told: &mut SoftState, ends_elsewhere: &mut BTreeSet<(u64, u64)>) {
         let upto = told.upto.unwrap_or_default();
         let is_new_series = told.upto.is_none() || upto.series != self.upto.series;
         let known = if is_new_series { 0 } else { self.upto.number };
@@ -154,6 +155,7 @@ impl Lists {
         }
         for EndRtt { end, rtt_us } in told.ends.drain(..) {
             self.unconfirmed.remove(&Key::End(end.clone()));
+            ends_elsewhere.insert((hash(&end), told.node));
             self.ends.insert(end, rtt_us);
         }
         let mut gone = if told.more { BTreeSet::new() } else { std::mem::take(&mut self.unconfirmed) };
@@ -163,10 +165,17 @@ impl Lists {
             match key {
                 Key::Connector(id) => _ = self.connectors.remove(&id),
                 Key::Machine(id) => _ = self.machines.remove(&id),
-                Key::End(end) => _ = self.ends.remove(&end),
+                Key::End(end) => {
+                    ends_elsewhere.remove(&(hash(&end), told.node));
+                    self.ends.remove(&end);
+                }
             }
         }
     }
+}
+
+pub(super) fn hash(end: &str) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(end)
 }
 
 fn keys<C, E>(

@@ -8,9 +8,12 @@
 
 pub mod availability;
 mod changes;
+mod ejections;
+mod outliers;
 mod overloaded;
 mod paths;
 mod returning;
+mod select;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -19,11 +22,14 @@ use parking_lot::Mutex;
 use selvedge_domain::limits::DOWN_TARGETS_MAX;
 use selvedge_domain::policy::Principal;
 use selvedge_domain::{Id, State};
-use selvedge_proto::control::{Health, TargetRtt};
+use selvedge_proto::control::{Ejection, Health, TargetRtt};
 use selvedge_proto::relay::{Attached, Machine, NodeRtt, SoftState};
 use tokio::sync::Notify;
 
 use changes::{Changes, Key, Lists};
+pub use ejections::Failing;
+pub use outliers::Fault;
+pub use select::Selection;
 
 /// A broker that has not been heard from for this long is considered dead.
 pub const BROKER_HEARD_MAX: Duration = Duration::from_secs(4);
@@ -49,6 +55,7 @@ pub struct Routing {
     /// When this broker was last overloaded.
     overloaded_at: Mutex<Option<Instant>>,
     soft: Mutex<Soft>,
+    reviewed: Mutex<ejections::Reviewed>,
     /// Notified when availability may have changed.
     changed: Notify,
     /// Wakes all waiters when a connector attaches, or another broker reports.
@@ -65,6 +72,10 @@ struct Soft {
     machines: BTreeMap<Id, Machine>,
     changes: Changes,
     unrecorded: availability::Unrecorded,
+    /// The hashed names of the ends in `brokers`, with their brokers, so that a session need not search every list.
+    ends_elsewhere: BTreeSet<(u64, u64)>,
+    outliers: outliers::Outliers,
+    tables: select::Tables,
 }
 
 impl Soft {
@@ -96,6 +107,7 @@ struct Here {
     /// When another machine with the same identity was last found to be running.
     copied: Option<Instant>,
     app_rtts: Vec<TargetRtt>,
+    ejections: Vec<Ejection>,
 }
 
 impl Here {
@@ -115,6 +127,7 @@ impl Here {
             not_allowed: refused.map(|(at, _)| at).collect(),
             draining: self.draining,
             copied: self.is_copied(),
+            ejections: self.ejections.clone(),
         }
     }
 }
@@ -142,6 +155,22 @@ struct Heard {
 impl Heard {
     fn alive(&self) -> bool {
         self.at.elapsed() <= BROKER_HEARD_MAX
+    }
+
+    /// Returns true if its next message changes at most RTTs and loads.
+    fn keeps_its_paths(&self, next: &SoftState) -> bool {
+        let is_known = |new: &Attached| {
+            let old = new.connector.parse().ok().and_then(|id: Id| self.lists.connectors.get(&id));
+            old.is_some_and(|old| is_equally_usable(old, new))
+        };
+        // A new series of changes drops connectors without naming them.
+        let continues = next.since > 0 && !self.state.more;
+        self.alive()
+            && (continues || self.lists.connectors.is_empty())
+            && (self.state.fresh, self.state.draining, &self.state.ejections)
+                == (next.fresh, next.draining, &next.ejections)
+            && next.connectors_gone.is_empty()
+            && next.connectors.iter().all(is_known)
     }
 }
 
@@ -174,6 +203,7 @@ impl Routing {
             load: Mutex::default(),
             overloaded_at: Mutex::default(),
             soft: Mutex::default(),
+            reviewed: Mutex::default(),
             changed: Notify::new(),
             reported: Notify::new(),
         })
@@ -231,9 +261,11 @@ impl Routing {
             draining: false,
             copied: None,
             app_rtts: Vec::new(),
+            ejections: Vec::new(),
         };
         let mut soft = self.soft.lock();
         soft.connectors.insert(connector, here);
+        soft.tables.clear();
         self.reported.notify_waiters();
         soft.unrecorded.note(connector);
         soft.changes.note(Key::Connector(connector));
@@ -245,6 +277,7 @@ impl Routing {
         let mut soft = self.soft.lock();
         if soft.connectors.get(&connector).is_some_and(|here| here.stream == stream) {
             soft.connectors.remove(&connector);
+            soft.tables.clear();
             soft.note_left([connector]);
             soft.unrecorded.note(connector);
             soft.changes.note(Key::Connector(connector));
@@ -284,7 +317,9 @@ impl Routing {
         here.heard = Instant::now();
         let rtt = *here.rtt.insert(distance(here.rtt, rtt));
         if here.copied.is_some() || !here.told_rtt.is_some_and(|told| is_near(micros(told), micros(rtt))) {
-            here.told_rtt = Some(rtt);
+            if here.told_rtt.replace(rtt).is_none() {
+                soft.tables.clear();
+            }
             soft.changes.note(Key::Connector(connector));
         }
     }
@@ -307,13 +342,18 @@ impl Routing {
         here.not_allowed =
             chosen(&health.down, &health.not_allowed).filter(|target| down.contains(*target)).cloned().collect();
         here.draining = health.draining;
+        here.ejections = ejections::accepted(connector, &health.ejections, &here.ejections);
         if here.down != down {
             here.down = down;
             here.health_since = Instant::now();
             soft.unrecorded.note(connector);
             self.changed.notify_one();
         }
-        if here.report(connector) != before {
+        let after = here.report(connector);
+        if !is_equally_usable(&before, &after) {
+            soft.tables.clear();
+        }
+        if after != before {
             soft.changes.note(Key::Connector(connector));
         }
     }
@@ -356,10 +396,13 @@ impl Routing {
             (before, Some(rtt)) => Some(smoothed(before, rtt)),
             (before, None) => before,
         };
+        if !soft.brokers.get(&state.node).is_some_and(|heard| heard.keeps_its_paths(&state)) {
+            soft.tables.clear();
+        }
         let mut lists = soft.brokers.remove(&state.node).map(|heard| heard.lists).unwrap_or_default();
         let gone = state.connectors_gone.iter().filter_map(|id| id.parse::<Id>().ok());
         soft.note_left(gone.filter(|id| lists.connectors.contains_key(id)));
-        lists.take(&mut state);
+        lists.take(&mut state, &mut soft.ends_elsewhere);
         soft.brokers.insert(state.node, Heard { at: Instant::now(), rtt, state, lists });
         self.reported.notify_waiters();
     }
@@ -376,6 +419,7 @@ impl Routing {
             sessions_cut,
             overloaded,
             fresh: self.is_fresh(),
+            ejections: soft.outliers.ejections(),
             nodes: soft
                 .brokers
                 .iter()
@@ -466,6 +510,10 @@ impl Routing {
         };
         Some(find(false)).filter(|staying| !staying.is_empty()).unwrap_or_else(|| find(true))
     }
+}
+
+fn is_equally_usable(one: &Attached, other: &Attached) -> bool {
+    (one.draining, &one.down, &one.ejections) == (other.draining, &other.down, &other.ejections)
 }
 
 /// The targets at these indices; invalid ones are skipped.

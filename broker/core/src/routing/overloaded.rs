@@ -27,7 +27,10 @@ impl Routing {
 
     /// Like [`path::choose`], but recommends an overloaded broker only if the deciding one has no path.
     pub(super) fn choose(&self, question: &path::Question) -> Choice {
-        let mut choice = path::choose(question);
+        self.without_overloaded(path::choose(question))
+    }
+
+    pub(super) fn without_overloaded(&self, mut choice: Choice) -> Choice {
         if choice.chosen.is_some() {
             choice.better_broker.take_if(|better| self.is_overloaded(better.node));
         }
@@ -59,6 +62,8 @@ mod tests {
             group: Id::new(1, 4),
             place: None,
             unhealthy: None,
+            avoided: None,
+            has_failed: false,
             links: [1, 2].map(|broker| path::Link { broker, heard_age_ms: 0, rtt_ms: Some(1.0) }).to_vec(),
             app_rtt_ms: None,
             load: 0.0,

@@ -119,6 +119,14 @@ impl Caller {
             || self.application(state).is_some_and(|own| own.endpoint(state).as_ref() == Ok(endpoint))
     }
 
+    /// Returns false if the caller, a browser or a phone, is at a portal outside an application's regions.
+    pub(crate) fn has_portal_inside(&self, state: &State, segment: &rows::Segment) -> bool {
+        let group = || state.by_id(state.by_id::<rows::Portal>(self.peer.id.id().parse().ok()?)?.group);
+        segment.regions.is_empty()
+            || self.peer.id.kind() != selvedge_proto::identity::Kind::Web
+            || group().is_some_and(|group| segment.admits_portals(&group))
+    }
+
     /// The application at the caller's host name, if its credential is one for that.
     fn application(&self, state: &State) -> Option<WebApplication> {
         let Visiting { group, hostname, credential } = self.visiting.as_ref()?;

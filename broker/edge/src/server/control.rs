@@ -14,7 +14,7 @@ use selvedge_proto::control::{
     self as wire, FromBroker, FromEnd, Hello, LeaseLeft, Ping, Pong, Renewed, UpdateStatus, Upgrade, control_server,
 };
 use selvedge_proto::feature::{
-    AUTHORITIES, DIALLED_ADDRESS, KEEPS_DIRECT, PHONES, RESTS, RESUME, RULES_IN_PARTS, STAYS_ATTACHED,
+    AUTHORITIES, DIALLED_ADDRESS, INSTANCES, KEEPS_DIRECT, PHONES, RESTS, RESUME, RULES_IN_PARTS, STAYS_ATTACHED,
     WEB_APPLICATIONS_3,
 };
 use selvedge_proto::frame::SessionCode;
@@ -181,11 +181,19 @@ async fn greet(
             certificate_ends_ms: crate::caller::standing::ephemeral(&state, &end.peer)
                 .map_or(end.peer.not_after_ms, |_| 0),
             way: printable(&hello.way, TEXT_CHARS_MAX),
-            features: [DIALLED_ADDRESS, KEEPS_DIRECT, PHONES, RULES_IN_PARTS, STAYS_ATTACHED, WEB_APPLICATIONS_3]
-                .map(str::to_owned)
-                .into_iter()
-                .filter(|known| hello.features.contains(known))
-                .collect(),
+            features: [
+                DIALLED_ADDRESS,
+                INSTANCES,
+                KEEPS_DIRECT,
+                PHONES,
+                RULES_IN_PARTS,
+                STAYS_ATTACHED,
+                WEB_APPLICATIONS_3,
+            ]
+            .map(str::to_owned)
+            .into_iter()
+            .filter(|known| hello.features.contains(known))
+            .collect(),
             ..Machine::default()
         });
     }

@@ -6,14 +6,13 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use selvedge_broker_core::background;
-use selvedge_domain::name::Pattern;
 use selvedge_domain::policy::Principal;
 use selvedge_domain::posture::Standing;
 use selvedge_domain::rows::{self, Segment, Zone};
-use selvedge_domain::spec::HealthChecks;
+use selvedge_domain::spec::{CheckProtocol, HealthChecks};
 use selvedge_domain::{Id, State, policy, sha256};
 use selvedge_proto::control::from_broker::Message as Out;
-use selvedge_proto::control::{Target, Targets, Zones};
+use selvedge_proto::control::{Check, Target, Targets, Zones};
 use selvedge_proto::identity::Kind;
 use tokio::sync::Mutex;
 
@@ -152,21 +151,25 @@ fn targets(state: &State, connector: Id) -> Targets {
             HealthChecks::OnAccess => &mut all.on_access,
             HealthChecks::Never => continue,
         };
-        let exact = segment.hosts.iter().filter(|host| matches!(Pattern::parse(host), Ok(Pattern::Exact(_)))).cloned();
-        let single = segment.networks.iter().filter_map(|network| {
-            let network = selvedge_domain::segment::parse_network(network)?;
-            (network.prefix_len() == network.max_prefix_len()).then(|| network.addr().to_string())
-        });
-        let tcp =
-            |range: &&rows::PortRange| range.transport == rows::Transport::Tcp as i32 && range.first == range.last;
-        for host in exact.chain(single) {
+        for host in segment.checked_hosts() {
             let before = targets.len();
-            let ports = segment.ports.iter().filter(tcp).take(left);
-            targets.extend(ports.map(|range| Target { host: host.clone(), port: range.first }));
+            let ports = segment.checked_ports().take(left);
+            targets.extend(ports.map(|port| Target { host: host.clone(), port, check: check(&segment, port) }));
             left -= targets.len() - before;
         }
     }
     all
+}
+
+/// With `balance`, even a plain connection is tried at every instance.
+fn check(segment: &Segment, port: u32) -> Option<Check> {
+    let plain = || Check { confined_to: segment.confined_to.clone(), ..Check::default() };
+    let Some(check) = segment.check.as_ref().filter(|check| [0, port].contains(&check.port)) else {
+        return segment.balance.then(plain);
+    };
+    let needs_path = check.path.is_empty() && check.protocol() != CheckProtocol::Tls;
+    let path = if needs_path { "/" } else { &check.path }.to_owned();
+    Some(Check { tls: check.protocol() != CheckProtocol::Http, path, status: check.status, ..plain() })
 }
 
 #[cfg(test)]

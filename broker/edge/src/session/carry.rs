@@ -8,8 +8,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::FutureExt as _;
+use futures::future::OptionFuture;
 use parking_lot::Mutex;
 use selvedge_broker_audit::{About, Appended, Record, SessionClose, SessionOpen, Setup};
+use selvedge_broker_core::routing::Fault;
 use selvedge_domain::path::{BetterBroker, Choice, Pair};
 use selvedge_domain::rows::{Connector, Gateway, Segment};
 use selvedge_domain::{Id, State};
@@ -22,6 +24,7 @@ use selvedge_proto::seldom::seldom;
 use tokio::net::TcpStream;
 use tracing::Instrument as _;
 
+use super::attempts::Attempts;
 use super::move_queue::Turn;
 use super::opens::Denial;
 use super::voucher::Voucher;
@@ -55,6 +58,7 @@ pub(crate) struct Admitted {
     pub(crate) entered: Entered,
     pub(crate) hop: ClientHop,
     pub(crate) choice: Choice,
+    pub(crate) has_healthy_second: bool,
     pub(crate) segment: Segment,
     pub(crate) about: About,
     pub(crate) record: Decision,
@@ -71,7 +75,7 @@ pub(crate) enum ClientHop {
 
 /// The record of an admission.
 pub(crate) enum Decision {
-    Recorded(Appended),
+    Recorded(Appended, Box<SessionOpen>),
     /// Recorded once the connector has agreed.
     ToMove(Box<SessionOpen>),
 }
@@ -80,7 +84,8 @@ pub(crate) enum Decision {
 /// idle session does not keep their memory.
 pub(crate) async fn carry(edge: &Arc<Edge>, end: &Arc<End>, open: &Open, admitted: Box<Admitted>) {
     // The braces free the box now, instead of at the end of the session.
-    let Admitted { entered, hop, choice, segment, about, record, begun, dequeued, turn } = *{ admitted };
+    let Admitted { entered, hop, choice, has_healthy_second, segment, about, record, begun, dequeued, turn } =
+        *{ admitted };
     let session = entered.session.clone();
 
     let pairs: Vec<Pair> = choice.chosen.into_iter().chain(choice.second).collect();
@@ -100,6 +105,8 @@ pub(crate) async fn carry(edge: &Arc<Edge>, end: &Arc<End>, open: &Open, admitte
         about,
         phases,
         turn: Mutex::new(turn),
+        has_healthy_second,
+        attempts: Mutex::default(),
     };
     let mut is_recorded = false;
     let (ended, joined) = match hop {
@@ -110,6 +117,7 @@ pub(crate) async fn carry(edge: &Arc<Edge>, end: &Arc<End>, open: &Open, admitte
         }
     };
     opening.turn.lock().take();
+    opening.attempts.lock().take();
     session.permit.lock().take();
     match ended {
         Ended::Carried(closed) if session.leg.is_resumable() => {
@@ -229,13 +237,18 @@ struct Opening<'a> {
     about: Mutex<About>,
     phases: Phases,
     turn: Mutex<Option<Turn>>,
+    has_healthy_second: bool,
+    attempts: Mutex<Option<Box<Attempts<'a>>>>,
 }
 
 impl Opening<'_> {
     async fn run(&self, pairs: &[Pair], client: &mut Awaited, record: Decision, is_recorded: &mut bool) -> Ended {
         let (edge, session) = (self.edge, self.session);
         let (mut durable, mut to_move) = match record {
-            Decision::Recorded(record) => (Some(selvedge_proto::spawn(record.durable())), None),
+            Decision::Recorded(record, decision) => {
+                *self.attempts.lock() = (pairs.len() > 1).then(|| Attempts::begin(edge, session, decision));
+                (Some(selvedge_proto::spawn(record.durable())), None)
+            }
             Decision::ToMove(decision) => (None, Some(decision)),
         };
         let mut waiting: Option<Hop> = None;
@@ -247,8 +260,9 @@ impl Opening<'_> {
                 set_connector(&mut self.about.lock(), edge, &edge.ground.state(), pair.connector);
             }
             // Without another connector to try, or if many sessions move, giving up early would only add the clients' retries.
-            let is_last = nth + 1 == pairs.len() && session.leg.resumes.is_none();
+            let is_last = (nth > 0 || !self.has_healthy_second) && session.leg.resumes.is_none();
             let is_patient = is_last || self.turn.lock().is_some();
+            let asked = Instant::now();
             let dialed = Box::pin(dial::dial(
                 edge,
                 session,
@@ -268,10 +282,29 @@ impl Opening<'_> {
                     if session.cut.is_cancelled() {
                         break;
                     }
+                    self.attempt(|it| it.refused(pair.connector, code));
                     continue;
                 }
             };
             self.phases.end(|setup| &mut setup.connector_us);
+            if nth > 0 {
+                let about = self.about.lock().clone();
+                let rerouted = self.attempt(|it| edge.audit.append(&it.rerouted(about, last, asked.elapsed())));
+                let Some(Ok(record)) = rerouted else {
+                    last = SessionCode::Stale;
+                    dial::abandon(edge, session, pair.connector, last);
+                    break;
+                };
+                let opened = durable.take();
+                durable = Some(selvedge_proto::spawn(async move {
+                    if let Some(opened) = opened
+                        && let Ok(Err(error)) = opened.await
+                    {
+                        return Err(error);
+                    }
+                    record.durable().await
+                }));
+            }
             if let (Some(decision), Some(resume), Some(taken)) = (to_move.take(), &session.leg.resumes, taken) {
                 session.count((taken.up_bytes, taken.down_bytes));
                 let Some(record) = moves::record(edge, &edge.ground.state(), *decision, resume, taken) else {
@@ -320,6 +353,9 @@ impl Opening<'_> {
                         session = session.name(), connector = %pair.connector, why = why.as_str(),
                         "a connector failed before its first byte"
                     );
+                    if why == Why::NoAnswer {
+                        self.attempt(|it| it.failed(pair.connector, Fault::Hop));
+                    }
                     last = match why {
                         Why::ClientFailed | Why::Ended => SessionCode::PeerGone,
                         _ => session.reported().unwrap_or(SessionCode::Unavailable),
@@ -337,11 +373,11 @@ impl Opening<'_> {
 
     async fn run_on_spare(&self, pairs: &[Pair], spare: Box<Spare>, record: Decision) -> Ended {
         let id = pairs[0].connector;
-        let (Decision::Recorded(record), Some(leg)) = (record, self.leg(id)) else {
+        let (Decision::Recorded(record, _), Some(leg)) = (record, self.leg(id)) else {
             return Ended::Failed(SessionCode::Internal);
         };
         metrics::spare_used();
-        let is_patient = self.open.sends_early || pairs.len() == 1;
+        let is_patient = self.open.sends_early || !self.has_healthy_second;
         let dialed = on_spare::dial(self.edge, self.session, self.segment, (&spare, leg), record, is_patient);
         let code = match Box::pin(dialed).instrument(tracing::debug_span!("dial", connector = %id)).await {
             Ok(()) => {
@@ -361,6 +397,11 @@ impl Opening<'_> {
             dial::abandon(self.edge, self.session, id, code);
         }
         self.failed(code)
+    }
+
+    /// `None` unless a new session with a second choice is still opening.
+    fn attempt<T>(&self, note: impl FnOnce(&mut Attempts<'_>) -> T) -> Option<T> {
+        self.attempts.lock().as_deref_mut().map(note)
     }
 
     fn failed(&self, code: SessionCode) -> Ended {
@@ -397,6 +438,7 @@ impl Opening<'_> {
 
     /// Tells the client which connector it is connected to.
     fn opened(&self, connector: Id) {
+        self.attempts.lock().take().inspect(|attempts| attempts.succeeded(connector));
         self.session.permit.lock().take();
         let Ok(connector) = SpiffeId::new(self.edge.anchors.trust_domain(), Kind::Connector, &connector.to_string())
         else {
@@ -446,6 +488,14 @@ impl Opening<'_> {
         let run = edge.relay.run(flow);
         tokio::pin!(run);
         let mut watching = std::pin::pin!(seldom(self.watch_deadlines()));
+        let must_answer = self.attempt(|it| it.check_hello(hello)) == Some(true);
+        let mut overdue = must_answer.then(|| {
+            Box::pin(async {
+                tokio::time::sleep(dial::CONFIRM_TIMEOUT).await;
+                let _late = edge.routing.note_late(id);
+                std::future::pending::<()>().await;
+            })
+        });
         loop {
             tokio::select! {
                 biased;
@@ -460,9 +510,11 @@ impl Opening<'_> {
                 // Needs no waker: the counter changes only while `run` is polled, just above.
                 () = poll_fn(|_| if session.counters.answered() { Poll::Ready(()) } else { Poll::Pending }), if !told => {
                     *hello = Bytes::new();
+                    overdue = None;
                     self.opened(id);
                     told = true;
                 }
+                Some(()) = OptionFuture::from(overdue.as_mut()) => {}
                 never = &mut watching => match never {},
             }
         }

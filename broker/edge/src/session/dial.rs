@@ -45,6 +45,7 @@ pub(crate) struct Dials {
     /// Also by the leg, if that resumes a session; otherwise 0.
     answers: Mutex<BTreeMap<(u128, u64, Id), oneshot::Sender<DialAnswer>>>,
     cuts: Waiting<Vec<oneshot::Sender<()>>>,
+    pub(super) openings: super::attempts::Openings,
 }
 
 impl Dials {
@@ -283,6 +284,7 @@ pub(super) fn message(
         deadline_ms: if parked { APPLICATION_TIMEOUT } else { READY_TIMEOUT }.as_millis() as u64,
         idle_ms: segment.idle_ms,
         internet: segment.internet,
+        balance: segment.balance,
         confined_to: segment.confined_to.clone(),
         source: session
             .caller

@@ -1,6 +1,7 @@
 //! The life of a session, from its `Open` to its end.
 
 pub(crate) mod admission;
+mod attempts;
 pub(crate) mod carry;
 pub(crate) mod checks;
 pub(crate) mod closed;

@@ -4,6 +4,7 @@
 //! agreed, and is recorded only then.
 
 use selvedge_broker_audit::{Appended, Record, SessionMove, SessionOpen};
+use selvedge_broker_core::routing::Selection;
 use selvedge_domain::path::{Choice, Pair};
 use selvedge_domain::rows::Segment;
 use selvedge_domain::{Id, State};
@@ -26,10 +27,11 @@ pub(crate) fn check_open(edge: &Edge, resume: Option<&Resume>) -> Result<(), Ref
 }
 
 /// The path on which a session continues through this broker.
-pub(crate) fn path(edge: &Edge, resume: &Resume, segment: &Segment, choice: &Choice) -> Result<Pair, Refused> {
+pub(crate) fn path(edge: &Edge, resume: &Resume, segment: &Segment, selection: &Selection) -> Result<Pair, Refused> {
     let connector = resume.connector.parse::<SpiffeId>().ok().and_then(|id| id.id().parse::<Id>().ok());
     let connector = connector.ok_or(Refused::caller(SessionCode::ProtocolError))?;
     let pair = Pair { broker: edge.ground.node(), connector };
+    let choice = Choice { candidates: selection.candidates_to(connector), ..Choice::default() };
     if !segment.admits(&edge.region) {
         let elsewhere = choice.best_broker_for(connector).unwrap_or_default();
         return Err(Refused { elsewhere, ..Refused::elsewhere() });

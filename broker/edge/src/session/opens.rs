@@ -145,14 +145,19 @@ async fn admit(
     let denial = Denial::new(edge, &caller, open, &traceparent, dequeued)?;
     let Judged { entered, state, verdict, segment } = judge(&denial, traceparent, spare.map(|it| it.session)).await?;
     let session = entered.session.clone();
+    if !caller.has_portal_inside(&state, &segment) {
+        let detail = "the portal is outside the application's regions".to_owned();
+        return Err(denial.for_reason(&state, "outside_regions", detail, &verdict).await);
+    }
     let presenter = caller.peer.id.to_string();
     edge.say_own();
     let in_use = edge.sessions.connector_in_use(caller.principal, &session.endpoint.host);
     let asker = Asker { end: Some(&presenter), principal: Some(caller.principal), in_use };
-    let mut choice = tracing::debug_span!("path")
-        .in_scope(|| edge.routing.candidates(&state, segment.id(), &session.endpoint, asker));
+    let selection =
+        tracing::debug_span!("path").in_scope(|| edge.routing.select(&state, segment.id(), &session.endpoint, asker));
+    let mut choice = selection.choice.clone();
     if let Some(resume) = &session.leg.resumes {
-        let pair = moves::path(edge, resume, &segment, &choice)?;
+        let pair = moves::path(edge, resume, &segment, &selection)?;
         choice = Choice { chosen: Some(pair), ..Choice::default() };
     } else if let Some(better) = choice.better_broker.filter(|_| !segment.admits(&edge.region)) {
         return Err(Refused { elsewhere: better.node, ..Refused::elsewhere() });
@@ -169,8 +174,13 @@ async fn admit(
         return Err(denial.unavailable(&state, &verdict).await);
     };
     edge.sessions.set_connector(&session, chosen.connector);
-    if spare.is_some_and(|spare| segment.hold_ms() == 0 || !spare.suits(&session)) {
+    let is_trial = session.leg.resumes.is_none() && edge.routing.is_on_trial(chosen.connector, &session.endpoint);
+    // A spare hop proves nothing about new ones.
+    if spare.is_some_and(|spare| is_trial || segment.hold_ms() == 0 || !spare.suits(&session)) {
         return Err(Refused::caller(SessionCode::NoSpare));
+    }
+    if is_trial {
+        edge.routing.note_trial(chosen.connector, &session.endpoint);
     }
     tracing::debug!(
         host = %session.endpoint.host,
@@ -182,10 +192,16 @@ async fn admit(
     let about = about(edge, &session, &state, &verdict, &segment);
     let record = match session.leg.resumes {
         Some(_) => Decision::ToMove(Box::new(decision(edge, &session, &state, &verdict, &about, &choice))),
-        None => Decision::Recorded(record_open(edge, &session, &state, &verdict, &about, &choice)?),
+        None => {
+            let listed = Choice { candidates: selection.candidates(CANDIDATES_RECORDED_MAX), ..Choice::default() };
+            let record = Record::SessionOpen(Box::new(decision(edge, &session, &state, &verdict, &about, &listed)));
+            let appended = edge.audit.append(&record).map_err(|_| Refused::elsewhere())?;
+            let Record::SessionOpen(decision) = record else { unreachable!("created above") };
+            Decision::Recorded(appended, decision)
+        }
     };
-    choice.candidates = Vec::new();
-    Ok(Box::new(Admitted { entered, hop, choice, segment, about, record, begun, dequeued, turn }))
+    let has_healthy_second = selection.has_healthy_second();
+    Ok(Box::new(Admitted { entered, hop, choice, has_healthy_second, segment, about, record, begun, dequeued, turn }))
 }
 
 /// Uses up the ticket or the spare that a request names.
@@ -471,7 +487,7 @@ fn candidates(choice: &Choice) -> Vec<audit::Candidate> {
         cost_ms: candidate.cost.total_ms,
         lost: if candidate.fate == Fate::Chosen { String::new() } else { candidate.fate.to_string() },
     };
-    choice.candidates.iter().take(CANDIDATES_RECORDED_MAX).map(one).collect()
+    choice.candidates.iter().map(one).collect()
 }
 
 pub(crate) fn about(edge: &Edge, session: &Session, state: &State, verdict: &Verdict, segment: &Segment) -> About {

@@ -320,7 +320,15 @@ pub(super) fn apply(ground: &TestGround, owner: &Actor, cedar: &str) -> Changes 
     let rule = spec::Policy { name: "crm".into(), cedar: cedar.into(), simulate: false, ..Default::default() };
     let compiled = policy::compile(&rule).unwrap();
     let puts = vec![
-        (spec::Object::Region(spec::Region { name: "here".into(), latitude: 0.0, longitude: 0.0 }), None),
+        (
+            spec::Object::Region(spec::Region {
+                name: "here".into(),
+                latitude: 0.0,
+                longitude: 0.0,
+                ..Default::default()
+            }),
+            None,
+        ),
         (spec::Object::Zone(spec::Zone { name: "internal".into(), pass: false, search: false }), None),
         (spec::Object::ConnectorGroup(spec::ConnectorGroup { name: "dc".into(), region: "here".into() }), None),
         (segment("crm", "crm.internal", "dc"), None),

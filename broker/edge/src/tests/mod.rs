@@ -15,6 +15,7 @@ mod lease;
 mod lifecycle;
 mod lists;
 mod opens;
+mod outliers;
 mod phones;
 mod portals;
 mod posture;

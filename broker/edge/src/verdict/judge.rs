@@ -254,7 +254,11 @@ fn carrier(session: &Session, segment: Option<Id>, state: &State, region: &str) 
     } else {
         let connector = state.by_id::<Connector>(connector).filter(|row| !row.revoked).ok_or(SessionCode::Revoked)?;
         // A keeper forwards nothing, so it may be anywhere.
-        segment.is_some_and(|it| serves(state, connector.group, &it) && (it.admits(region) || session.leg.is_paused()))
+        segment.is_some_and(|it| {
+            serves(state, connector.group, &it)
+                && session.caller.has_portal_inside(state, &it)
+                && (it.admits(region) || session.leg.is_paused())
+        })
     };
     if is_served { Ok(()) } else { Err(SessionCode::PolicyChanged) }
 }

@@ -89,7 +89,14 @@ fn record(state: &State, change: &Change) -> Record {
         true if Object::parse(&object, &object_id).is_some_and(|object| is_in_service(state, object)) => "up",
         true => "removed",
     };
-    Record::AvailabilityChange(AvailabilityChange { object, object_id, object_name, status: status.into(), since_ms })
+    Record::AvailabilityChange(AvailabilityChange {
+        object,
+        object_id,
+        object_name,
+        status: status.into(),
+        since_ms,
+        ..Default::default()
+    })
 }
 
 fn is_in_service(state: &State, object: Object) -> bool {

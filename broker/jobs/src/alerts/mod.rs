@@ -10,6 +10,7 @@
 mod availability;
 mod check;
 mod digest;
+mod ejections;
 mod ledger;
 mod notifier;
 mod tracker;
@@ -26,6 +27,7 @@ use tokio::time::MissedTickBehavior;
 
 use crate::{JobsContext, notify};
 pub use availability::{measure_availability, record_availability};
+pub use ejections::record_ejections;
 use notifier::Notifier;
 use tracker::Observation;
 

@@ -17,6 +17,7 @@ mod outages;
 mod own;
 pub mod phones;
 pub mod readmissions;
+mod routing;
 mod slow;
 pub mod unresolved;
 
@@ -124,6 +125,7 @@ pub(crate) fn of_cluster(context: &JobsContext, state: &Applied, status: &Status
     findings.extend(readmissions::finding(state));
     findings.extend(fleet.groups());
     findings.extend(fleet.applications(&context.decider.indexes(state).segments));
+    findings.extend(routing::findings(context, state));
     findings.extend(gateways(context, state));
     findings.extend(agents(context, state));
     findings.extend(portals(context, state));
@@ -139,6 +141,7 @@ pub(crate) fn of_cluster(context: &JobsContext, state: &Applied, status: &Status
     let (of_networks, mut notes) = network::examine(context, state);
     findings.extend(of_networks);
     notes.extend(no_writer(state));
+    notes.extend(selvedge_domain::residency::warnings(state));
     notes.extend(builds.note);
     (findings, notes)
 }

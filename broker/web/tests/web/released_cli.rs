@@ -48,3 +48,26 @@ async fn a_released_cli_gets_no_new_field_and_loses_no_end_date() {
         "{again}"
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_released_cli_keeps_routing_settings_and_cannot_export_without_a_boundary() {
+    let server = Server::new().await;
+    let apply = async |objects| server.call("POST", "/api/v1/apply", OWNER, json!({ "objects": objects })).await;
+    let old = async |method, path, body| {
+        server.call_with(method, path, OWNER, body, &[("user-agent", "selvedge/0.4.0 (cluster version 4)")]).await
+    };
+    let mut puts = selvedge_domain::testing::group_objects();
+    puts.extend(selvedge_domain::testing::objects(
+        "{kind: Segment, name: app, networks: [10.1.0.1/32], tcp: ['80'], connector_groups: [g], weights: {g: 1}, \
+         balance: true, check: {protocol: http}}",
+    ));
+    apply(json!(Vec::from_iter(puts.into_iter().filter_map(|put| put.object)))).await.expect(200);
+    let saved = old("GET", "/api/v1/objects", None).await.expect(200)["objects"].take();
+    assert!(["weights", "balance", "check"].iter().all(|field| !saved.to_string().contains(field)), "{saved}");
+
+    let mut region = saved.as_array().unwrap().iter().find(|it| it["Region"].is_object()).unwrap().clone();
+    region["Region"]["audit_boundary"] = json!("eu");
+    apply(json!([region])).await.expect(200);
+    old("GET", "/api/v1/objects", None).await.expect(409);
+    assert_eq!(old("POST", "/api/v1/apply", Some(json!({ "objects": saved }))).await.expect(200)["changed"], json!([]));
+}

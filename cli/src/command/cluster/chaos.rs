@@ -198,7 +198,10 @@ fn read_deployment(dir: Option<&Path>) -> anyhow::Result<(String, Deployment, St
             // They name users that the run does not have.
             Object::Policy(policy) => policy.tests.clear(),
             // Connectors would look their names up.
-            Object::Segment(segment) => segment.set_health_checks(selvedge_domain::spec::HealthChecks::Never),
+            Object::Segment(segment) => {
+                segment.set_health_checks(selvedge_domain::spec::HealthChecks::Never);
+                segment.check = None;
+            }
             _ => {}
         }
         documents.push(objects::yaml(&object)?);

@@ -1,14 +1,17 @@
 //! `selvedge cluster doctor`
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use selvedge_broker::ops::doctor::{self, Level, Report};
-use serde_json::json;
+use selvedge_broker::ops::doctor::{self, Report};
+use selvedge_link::dial::Via;
+use selvedge_link::service::config;
+use selvedge_link::state::State;
+use selvedge_proto::identity::Kind;
 
 use super::config::OfBroker;
 use crate::args::Global;
-use crate::{FAILED, NO, install, output};
+use crate::{install, output};
 
 #[derive(Debug, clap::Args)]
 #[command(arg = output::json_flag())]
@@ -21,48 +24,63 @@ pub struct Args {
 }
 
 pub(crate) async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
-    let report = examine(&args.of, global).await?;
-    let (warnings, errors) = (report.count(Level::Warning), report.count(Level::Error));
-    if output::is_json() {
-        let mut value = json!(report);
-        value["warnings"] = warnings.into();
-        value["errors"] = errors.into();
-        output::json(&value)?;
-    } else {
-        let quiet = |level: Level| args.quiet && level <= Level::Note;
-        for finding in report.findings.iter().filter(|finding| !quiet(finding.level)) {
-            let doctor::Finding { level, code, check, message, next } = finding;
-            output::line(output::clean(&format!("{level:<8} {check:<16} {message}")))?;
-            if let Some(next) = next {
-                output::line(output::clean(&format!("{:<25} {code}: {next}", "")))?;
-            }
-        }
-        let plural = |count: usize, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
-        let sum = format!("{}, {}", plural(errors, "error"), plural(warnings, "warning"));
-        let pages = if errors + warnings > 0 { "; `selvedge help CODE` explains each code" } else { "" };
-        output::line(format_args!("{sum}{pages}"))?;
-    }
-    Ok(match report.worst() {
-        Level::Fine | Level::Note => ExitCode::SUCCESS,
-        Level::Warning => ExitCode::from(NO),
-        Level::Error => ExitCode::from(FAILED),
-    })
+    selvedge_client::terminal::doctor::print(&examine(&args.of, global).await?, args.quiet)
 }
 
-/// Examines every role that is installed here, or only the broker if its configuration is in another place.
+/// What the configurations of connectors, gateways, agents and portals have in common.
+#[derive(serde::Deserialize)]
+struct Machine {
+    state: PathBuf,
+    #[serde(default)]
+    via: Via,
+}
+
+/// Validates the file as one of the role that its state directory is enrolled for.
+fn read(file: &Path) -> anyhow::Result<Machine> {
+    let machine: Machine = config::load(file, config::from_toml).map_err(anyhow::Error::msg)?;
+    match State::load(&machine.state).map(|state| state.spiffe.kind()) {
+        Ok(Kind::Connector) => drop(selvedge_connector::Config::load(file)?.validate()?),
+        Ok(Kind::Gateway) => drop(selvedge_gateway::Config::load(file)?),
+        Ok(Kind::Agent) => drop(selvedge_agent::Config::load(file)?),
+        Ok(Kind::Web) => drop(selvedge_portal::Config::load(file)?),
+        _ => {}
+    }
+    Ok(machine)
+}
+
+/// Examines every role that is installed here, or only the one whose configuration is given.
 async fn examine(of: &OfBroker, global: &Global) -> anyhow::Result<Report> {
     let is_installed = of.config == Path::new(install::BROKER_CONFIG);
     let services = if is_installed { install::machine_services() } else { Vec::new() };
-    let has_broker = || install::installed().iter().any(|(role, _)| *role == "broker");
-    let mut report = if services.is_empty() || has_broker() {
+    let has_broker = is_installed && install::installed().iter().any(|(role, _)| *role == "broker");
+    let mut machines = Vec::from_iter(services.iter().map(|(_, file)| read(file)));
+    if !is_installed {
+        let fields = config::load(&of.config, config::from_toml::<toml::Table>).unwrap_or_default();
+        machines.extend((fields.contains_key("state") || fields.contains_key("allow")).then(|| read(&of.config)));
+    } else if !has_broker && machines.is_empty() {
+        machines.extend(selvedge_client::command::enrolled_dir().map(|state| Ok(Machine { state, via: Via::new() })));
+    }
+    let mut report = if machines.is_empty() || has_broker {
         of.check_access(global)?;
         let uid = if is_installed { install::broker_uid() } else { None };
         doctor::examine(&of.sources(global), uid).await
     } else {
         Report::default()
     };
-    for service in services {
+    for (service, _) in services {
         service.examine(&mut report);
+    }
+    selvedge_proto::outbound::use_system_proxy(|_| install::service_proxy());
+    for machine in machines {
+        match machine {
+            Ok(Machine { state, via }) => selvedge_link::doctor::examine(&state, &via, &mut report).await,
+            Err(why) => report.error(
+                selvedge_broker::config::Error::CODE,
+                "configuration",
+                output::chain(&why),
+                "correct the file",
+            ),
+        }
     }
     Ok(report)
 }

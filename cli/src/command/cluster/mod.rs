@@ -66,7 +66,9 @@ pub enum Command {
     #[command(arg = output::json_flag())]
     Status,
     #[cfg(feature = "broker")]
-    /// Diagnose the broker on this machine, running or not; exits with 1 on warnings, 2 on errors
+    /// Diagnose this machine's services, running or not; exits with 1 on warnings, 2 on errors
+    ///
+    /// `--config` also takes the configuration of a connector, gateway, agent or portal.
     Doctor(doctor::Args),
     /// Stop new sessions on a broker, move its clients to others, and wait for its sessions to end
     ///

@@ -127,7 +127,8 @@ mod tests {
     #[test]
     fn only_differences_are_sent_in_as_few_transactions_as_possible() {
         let zone = |n: usize| Object::Zone(Zone { name: format!("z{n}.test"), pass: false, search: false });
-        let region = Object::Region(Region { name: "eu".to_owned(), latitude: 50.0, longitude: 8.0 });
+        let region =
+            Object::Region(Region { name: "eu".to_owned(), latitude: 50.0, longitude: 8.0, ..Default::default() });
         let before: Vec<Object> = (0..12_000).map(zone).collect();
         let mut after: Vec<Object> = (100..25_000).map(zone).collect();
         after.push(region);

@@ -238,6 +238,10 @@ fn summary(explained: &Explained) -> String {
     lines.extend((!steps.is_empty()).then(String::new));
     for step in steps {
         lines.push(format!("{:<9}{:<13}{}", step.status, step.label().to_lowercase(), step.text));
+        // The other steps' details follow in full.
+        if step.kind.known() == Some(&selvedge_api::explain::StepKind::Path) {
+            lines.extend(step.details.iter().map(|detail| format!("{:22}{detail}", "")));
+        }
         lines.extend(step.next.iter().map(|next| format!("{:22}next: {next}", "")));
     }
     lines.iter().map(|line| output::clean(line)).collect::<Vec<_>>().join("\n")
@@ -371,6 +375,9 @@ pub(crate) async fn path(args: Path, global: &Global) -> anyhow::Result<ExitCode
             "the client will move to {}, saving {saved} ms\n",
             name_of(&better.broker, &better.broker_name)
         ))?;
+    }
+    for failing in &answer.failing {
+        output::line(format_args!("{}\n", output::clean(failing)))?;
     }
     let row = |candidate: &CandidateView| {
         let cost = &candidate.cost;

@@ -25,7 +25,8 @@ pub fn translate(catalog: &Catalog<'_>, imported: &mut Imported) {
         }
         let (latitude, longitude) = place.unwrap_or_default();
         let region = regions.entry((latitude.to_bits(), longitude.to_bits())).or_insert_with(|| {
-            imported.add(Object::Region(Region { name: name.clone(), latitude, longitude }), None);
+            imported
+                .add(Object::Region(Region { name: name.clone(), latitude, longitude, ..Default::default() }), None);
             name.clone()
         });
         imported.report.exact("connector group", &name);

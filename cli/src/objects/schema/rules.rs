@@ -4,7 +4,7 @@ use selvedge_domain::document::known_region_names;
 use selvedge_domain::limits::{
     DESCRIPTION_CHARS_MAX, JOIN_LIFE_S_MAX, JOIN_LIFE_S_MIN, NAME_CHARS_MAX, OPEN_PATHS_MAX, PINS_MAX,
     POLICY_TESTS_MAX, PORTAL_TOKEN_LIFE_S_MAX, POSTURE_AGE_S_MAX, POSTURE_AGE_S_MIN, SEGMENT_HOLD_S_MAX,
-    TITLE_CHARS_MAX, TRUSTED_ORIGINS_MAX,
+    TITLE_CHARS_MAX, TRUSTED_ORIGINS_MAX, WEIGHT_MAX,
 };
 use selvedge_domain::policy::{CLIENT_TYPES, PLATFORMS};
 use selvedge_domain::posture::{CLIENT_FACTS, CLIENT_FLAGS};
@@ -42,6 +42,9 @@ pub(super) fn of_fields() -> Vec<(&'static str, Value)> {
         ("Segment.networks[] Site.resolvers[] Workload.addresses[] Conditions.network[]", text(NETWORK)),
         ("Segment.tcp[] Segment.udp[] Rule.tcp[] Rule.udp[]", ports),
         ("Segment.hold_s", range(0, SEGMENT_HOLD_S_MAX.into())),
+        ("Segment.weights", json!({ "additionalProperties": range(0, WEIGHT_MAX.into()) })),
+        ("ApplicationCheck.path", optional("/[!-~]*")),
+        ("ApplicationCheck.status", zero_or(200, 599)),
         ("JoinRule.life_s", zero_or(JOIN_LIFE_S_MIN, JOIN_LIFE_S_MAX)),
         ("Policy.expires", text("[0-9]{4}.+")),
         ("Group.expires", json!({ "additionalProperties": text("[0-9]{4}.+") })),
@@ -94,7 +97,7 @@ pub(super) fn of_fields() -> Vec<(&'static str, Value)> {
         ),
         ("PortalGroup.hostname", optional(&format!(r"[^._]+\.{HOST}"))),
         ("WebApplication.hostname", text(&format!(r"[^._]+\.{HOST}"))),
-        ("PortalGroup.port WebApplication.port", range(0, 65_535)),
+        ("PortalGroup.port WebApplication.port ApplicationCheck.port", range(0, 65_535)),
         ("WebApplication.host", optional(&format!("{HOST}|{NETWORK}"))),
         ("WebApplication.title", json!({ "maxLength": TITLE_CHARS_MAX })),
         ("WebApplication.description", json!({ "maxLength": DESCRIPTION_CHARS_MAX })),
@@ -138,7 +141,7 @@ pub(super) fn of_definitions() -> Vec<(&'static str, Value)> {
     let is_own = json!({ "anyOf": [not(has("source")), is("source", &["client"])] });
     let is_syslog = json!({ "anyOf": [not(has("protocol")), is("protocol", &["syslog"])] });
     let over_http = ["https", "datadog", "elasticsearch", "otlp"];
-    let is_known = json!({ "maxProperties": 2, "properties": { "name": region_names() } });
+    let is_known = json!({ "properties": { "name": region_names(), "latitude": false, "longitude": false } });
     let subjects = ["user", "groups", "workload", "software"].map(has);
     vec![
         ("Region", json!({ "anyOf": [{ "required": ["latitude", "longitude"] }, is_known] })),

@@ -17,7 +17,7 @@ pub(crate) fn create_token(draft: &mut Draft, create: &CreateToken) -> Result<()
     draft.need(Permission::Own)?;
     check_name(name)?;
     #[cfg(feature = "next")]
-    let name = &if draft.state.version() >= 5 { name.to_ascii_lowercase() } else { name.to_owned() };
+    let name = &if draft.state.version() >= 6 { name.to_ascii_lowercase() } else { name.to_owned() };
     let role = AdminRole::try_from(*role).ok().filter(|role| AdminRole::ALL.contains(role));
     // Brokers of version 1 do not know the later ones.
     let role = role.filter(|role| draft.state.version() >= 2 || (*role as i32) <= AdminRole::Owner as i32);

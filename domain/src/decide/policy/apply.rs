@@ -252,7 +252,12 @@ fn put(
             if !(-90.0..=90.0).contains(&latitude) || !(-180.0..=180.0).contains(&longitude) {
                 return Err(invalid(format!("region `{name}`: latitude must be -90 to 90, longitude -180 to 180")));
             }
-            let row = |id| rows::Region { id: Some(id), name: name.clone(), latitude, longitude };
+            let audit_boundary = region.audit_boundary.clone();
+            if !audit_boundary.is_empty() {
+                check_name(&audit_boundary)
+                    .map_err(|error| invalid(format!("region `{name}`: `audit_boundary`: {error}")))?;
+            }
+            let row = |id| rows::Region { id: Some(id), name: name.clone(), latitude, longitude, audit_boundary };
             put_row(draft, &name, row, Event::RegionPut, rows::Region::id);
         }
         Object::Zone(zone) => {
@@ -284,6 +289,7 @@ fn put(
                 publish::check_is_not_published(draft.state, &name)?;
             }
             let row = segment_row(draft, segment)?;
+            super::routing::validate_check(&row)?;
             let row = delegation::mark_segment(draft, row);
             let row = |id| rows::Segment { id: Some(id), ..row };
             put_row(draft, &name, row, Event::SegmentPut, rows::Segment::id);
@@ -437,6 +443,9 @@ fn segment_row(draft: &Draft, segment: &spec::Segment) -> Result<rows::Segment, 
         idle_ms: u64::from(segment.idle_timeout_s) * 1_000,
         absolute_ms: u64::from(segment.absolute_timeout_s) * 1_000,
         health_checks: health_checks as i32,
+        check: segment.check.clone(),
+        balance: segment.balance,
+        weights: super::routing::weights(segment)?,
         owners,
         internet: segment.internet,
         hold_s: segment.hold_s,

@@ -19,4 +19,5 @@ pub(super) mod reference;
 pub(super) mod rename;
 pub(super) mod revision;
 pub(super) mod rollback;
+mod routing;
 pub(super) mod web_application;

@@ -11,7 +11,7 @@ use crate::event::Event;
 use crate::id::Id;
 use crate::limits::{OPEN_PATHS_BYTES_MAX, WEB_APPLICATIONS_MAX};
 use crate::name::Host;
-use crate::rows::{Challenge, Portal, PortalGroup, Segment, WebApplication};
+use crate::rows::{Challenge, Portal, PortalGroup, Region, Segment, WebApplication};
 use crate::spec;
 use crate::state::{IndexKey, State};
 
@@ -25,12 +25,19 @@ pub(crate) fn put_group(draft: &mut Draft, written: &spec::PortalGroup) -> Resul
     if u16::try_from(written.port).is_err() {
         return Err(wrong(format!("`port` is {}, must be between 1 and 65535", written.port)));
     }
+    if !has_region(draft.state, written) {
+        return Err(not_found("region", &written.region));
+    }
     let mut spec = written.clone();
     if !spec.hostname.is_empty() {
         spec.hostname = hostname(&written.hostname).map_err(wrong)?;
     }
     put_row(draft, &written.name, |id| PortalGroup { id: Some(id), spec }, Event::PortalGroupPut, PortalGroup::id);
     Ok(())
+}
+
+fn has_region(state: &State, group: &spec::PortalGroup) -> bool {
+    group.region.is_empty() || state.find::<Region>(IndexKey::name(&group.region)).is_some()
 }
 
 pub(crate) fn put_application(draft: &mut Draft, written: &spec::WebApplication) -> Result<(), Rejected> {
@@ -65,6 +72,10 @@ pub(crate) fn check_applications(state: &State) -> Result<(), Rejected> {
     let mut counts = BTreeMap::new();
     for group in state.rows::<PortalGroup>() {
         counts.insert(group.id(), (0, 0));
+        if !has_region(state, &group.spec) {
+            let message = format!("portal group `{}` is in a region that is being deleted", group.spec.name);
+            return Err(Rejected::new(RejectedCode::InUse, message));
+        }
         if !group.spec.hostname.is_empty() {
             take(group.spec.hostname, format!("portal group `{}`", group.spec.name))?;
         }
@@ -84,6 +95,13 @@ pub(crate) fn check_applications(state: &State) -> Result<(), Rejected> {
             return Err(Rejected::new(RejectedCode::Limit, message));
         }
         let segment = state.by_id::<Segment>(application.segment).ok_or_else(|| in_use("application"))?;
+        if let Some(group) = state.by_id(application.group).filter(|group| !segment.admits_portals(group)) {
+            let spec::PortalGroup { name, region, .. } = group.spec;
+            return Err(invalid(format!(
+                "{what}: portal group `{name}` is in `{region}`, outside the `regions` of application `{}`",
+                segment.name
+            )));
+        }
         // A publisher that changes its ports must not keep administrators from applying anything.
         if segment.published_by.is_empty() {
             application.endpoint(state).map_err(|why| invalid(format!("{what}: {why}")))?;

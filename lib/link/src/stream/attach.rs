@@ -97,7 +97,7 @@ impl Link {
     }
 }
 
-async fn open_http2(stream: TlsStream<TcpStream>) -> Result<ControlClient<Channel>, Error> {
+pub(crate) async fn open_http2(stream: TlsStream<TcpStream>) -> Result<ControlClient<Channel>, Error> {
     let stream = Mutex::new(Some(TokioIo::new(stream)));
     let once = tower::service_fn(move |_| {
         let stream = stream.lock().take().ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected));

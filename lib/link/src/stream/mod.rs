@@ -36,6 +36,7 @@ use crate::end::{End, Fence};
 use crate::roaming::Route;
 use crate::{selection, trust};
 
+pub(crate) use attach::open_http2;
 pub use error::Error;
 pub use messages::{Answer, Event, Resolved};
 

@@ -60,11 +60,15 @@ pub(crate) async fn list(
     headers: axum::http::HeaderMap,
     Params(which): Params<Which>,
 ) -> Result<Json<ObjectList>, Problem> {
+    let is_earlier = which.revision.is_some();
     // Reads whole tables, and earlier revisions one by one.
     let listed = tokio::task::spawn_blocking(move || matching(state, caller.scope.as_ref(), which)).await;
     let mut list = listed.map_err(|error| Problem::internal(&error))??;
-    if super::released_cli::is_caller(&headers) {
+    if super::released_cli::is_before(4, &headers) {
         list.objects.iter_mut().for_each(super::released_cli::encode);
+    }
+    if super::released_cli::is_before(5, &headers) {
+        list.objects.iter_mut().try_for_each(|object| super::released_cli::hide_version_5(object, is_earlier))?;
     }
     Ok(Json(list))
 }
@@ -132,9 +136,15 @@ pub(crate) async fn apply(
     wanted: Wanted,
     Params(rollback): Params<Rollback>,
     headers: axum::http::HeaderMap,
-    Input(request): Input<ApplyRequest>,
+    Input(mut request): Input<ApplyRequest>,
 ) -> Result<Response, Problem> {
-    if super::released_cli::is_caller(&headers) && caller.scope.is_none() {
+    if super::released_cli::is_before(5, &headers) && rollback.restores.is_none() {
+        let state = context.cluster.state();
+        for object in &mut request.objects {
+            super::released_cli::keep_version_5(&state, object);
+        }
+    }
+    if super::released_cli::is_before(4, &headers) && caller.scope.is_none() {
         super::released_cli::check_deletes(&context.cluster.state(), &request.deletes)?;
     }
     let dry_run = request.dry_run;

@@ -271,7 +271,9 @@ pub(crate) async fn path(
         saves_ms: better.saves_ms,
     };
     let row = segment.and_then(|id| state.by_id::<Segment>(id));
+    let failing = segment.into_iter().flat_map(|segment| routing.failing(&state, segment, &endpoint));
     Ok(Json(PathView {
+        failing: failing.map(|it| it.with_age()).collect(),
         direct: row.as_ref().is_some_and(|row| row.connector_groups.is_empty()),
         allowed: verdict.allowed,
         reason: verdict.reason.to_string(),

@@ -82,11 +82,14 @@ pub(crate) fn all(state: &State) -> Vec<Object> {
 /// The same for one kind.
 pub(crate) fn of_kind(state: &State, kind: Option<Kind>) -> Vec<Object> {
     let mut objects: Vec<Object> = Vec::new();
-    objects.extend(
-        state.rows::<rows::Region>().map(|row| {
-            Object::Region(spec::Region { name: row.name, latitude: row.latitude, longitude: row.longitude })
-        }),
-    );
+    objects.extend(state.rows::<rows::Region>().map(|row| {
+        Object::Region(spec::Region {
+            name: row.name,
+            latitude: row.latitude,
+            longitude: row.longitude,
+            audit_boundary: row.audit_boundary,
+        })
+    }));
     objects.extend(
         state
             .rows::<rows::Zone>()

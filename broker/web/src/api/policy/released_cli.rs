@@ -1,7 +1,7 @@
-//! Objects for the CLIs of releases up to cluster version 3, which reject a whole list if one field is unknown.
+//! Objects for the CLIs of earlier releases, which reject a whole list if one field is unknown.
 //!
-//! **Invariant:** nothing is left out. End dates travel inside text that those CLIs pass on, so a file that one has saved
-//! keeps its dates in any cluster of this release.
+//! **Invariant:** no restriction is left out. End dates travel inside text that those CLIs pass on, so a file that one has
+//! saved keeps its dates in any cluster of this release.
 
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
@@ -9,7 +9,9 @@ use std::collections::BTreeSet;
 use axum::http::{HeaderMap, header};
 use selvedge_broker_context::Problem;
 use selvedge_domain::State;
+use selvedge_domain::rows::{PortalGroup, Region, Segment};
 use selvedge_domain::spec::{Key, Kind, Object};
+use selvedge_domain::state::IndexKey;
 
 use super::objects::of_kind;
 
@@ -18,10 +20,45 @@ const MARK: &str = "// selvedge-expires: ";
 /// Precedes the GitHub organisation, after a directory's client ID.
 const GITHUB_MARK: &str = " // selvedge-github-organisation: ";
 
-/// Later CLIs have a comment after their version.
-pub(crate) fn is_caller(headers: &HeaderMap) -> bool {
-    let agent = headers.get(header::USER_AGENT).and_then(|value| value.to_str().ok());
-    agent.is_some_and(|agent| agent.starts_with("selvedge/") && !agent.contains('('))
+/// Returns true if the caller is a CLI from before this cluster version. Those up to version 3 do not name theirs.
+pub(crate) fn is_before(version: u32, headers: &HeaderMap) -> bool {
+    let own = || {
+        let agent = headers.get(header::USER_AGENT)?.to_str().ok()?.strip_prefix("selvedge/")?;
+        let Some((_, comment)) = agent.split_once('(') else { return Some(3) };
+        comment.strip_prefix("cluster version ")?.strip_suffix(')')?.parse().ok()
+    };
+    own().is_some_and(|own: u32| own < version)
+}
+
+/// Leaves out health checks and balancing, which [`keep_version_5`] puts back. Refuses what a saved file or a rollback
+/// must not lose.
+pub(crate) fn hide_version_5(object: &mut Object, is_earlier_revision: bool) -> Result<(), Problem> {
+    match object {
+        Object::Segment(it) if !is_earlier_revision => (it.check, it.balance, it.weights) = Default::default(),
+        _ if object.needs_version_5() => {
+            let name = object.key().name;
+            return Err(Problem::conflict(format!("`{name}` has settings that this CLI does not know: upgrade it")));
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Keeps the stored values of the fields that the caller cannot send.
+pub(crate) fn keep_version_5(state: &State, object: &mut Object) -> Option<()> {
+    match object {
+        Object::Segment(it) => {
+            let old = [&it.name, &it.renamed_from]
+                .iter()
+                .find_map(|name| state.find::<Segment>(IndexKey::name(name)))?
+                .spec(state);
+            (it.check, it.balance, it.weights) = (old.check, old.balance, old.weights);
+        }
+        Object::PortalGroup(it) => it.region = state.find::<PortalGroup>(IndexKey::name(&it.name))?.spec.region,
+        Object::Region(it) => it.audit_boundary = state.find::<Region>(IndexKey::name(&it.name))?.audit_boundary,
+        _ => {}
+    }
+    Some(())
 }
 
 /// Those CLIs turn a large `--prune` into explicit deletions, and do not know what is delegated.

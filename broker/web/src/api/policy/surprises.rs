@@ -12,7 +12,7 @@ use selvedge_domain::rows::{
 use selvedge_domain::segment::{Endpoint, Fate, SegmentIndex, transport_name};
 use selvedge_domain::spec::{Action, Conditions, Kind, Object};
 use selvedge_domain::state::IndexKey;
-use selvedge_domain::{Id, State, mistakes, policy};
+use selvedge_domain::{Id, State, mistakes, policy, residency};
 use serde_json::Value;
 
 use super::reach::samples;
@@ -49,6 +49,7 @@ pub(crate) fn surprises(
         .into_iter()
         .chain(super::lifecycle::warnings(before, after, applied))
         .chain(gaps(before, indexes, after, applied))
+        .chain(leaks(before, after))
         .chain(taken)
         .chain(super::software::surprises(before, after, applied))
         .chain(hidden(after, applied))
@@ -65,6 +66,12 @@ pub(crate) fn surprises(
         .chain(unknown)
         .take(SURPRISES_MAX)
         .collect()
+}
+
+/// What the change lets out of an application's regions.
+fn leaks(before: &State, after: &State) -> Vec<String> {
+    let known = std::cell::LazyCell::new(|| residency::warnings(before));
+    residency::warnings(after).into_iter().filter(|warning| !known.contains(warning)).collect()
 }
 
 /// A join rule that no longer admits some of its identities.

@@ -67,6 +67,8 @@ pub struct Create {
     /// The ports are UDP ports
     #[arg(long)]
     udp: bool,
+    #[command(flatten)]
+    routing: super::routing::Routing,
     /// Show what would change without changing it
     #[arg(long)]
     dry_run: bool,
@@ -112,6 +114,7 @@ pub(crate) async fn run(args: Create, global: &Global) -> anyhow::Result<ExitCod
     }
     let mut segment = Segment { name: name.clone(), connector_groups: connectors.clone(), ..Segment::default() };
     segment.groups.extend(led.as_ref().map(|it| &it.segment_group).or(args.app_group.as_ref()).cloned());
+    args.routing.apply_to(&mut segment)?;
     let listed = if args.udp { &mut segment.udp } else { &mut segment.tcp };
     listed.extend(ports);
     let listed = if matches!(host, Host::Name(_)) { &mut segment.hosts } else { &mut segment.networks };
@@ -269,7 +272,7 @@ fn default_group(cluster: &ClusterView, existing: &[Object]) -> anyhow::Result<V
                     "region `{name}` is not a well-known place: give it coordinates before you add another"
                 ));
             }
-            Region { name, latitude: 0.0, longitude: 0.0 }
+            Region { name, latitude: 0.0, longitude: 0.0, ..Default::default() }
         })));
     }
     Ok(objects)

@@ -2,6 +2,7 @@
 
 pub mod create;
 mod delete;
+mod routing;
 mod set;
 pub mod target;
 
@@ -30,7 +31,7 @@ pub enum Command {
     /// group if they are missing. Overwrites nothing, and refuses a host that a wildcard or network already covers. If
     /// you keep the configuration in files, add the output of `get -o yaml` to them before the next `apply --prune`.
     Create(create::Create),
-    /// Change an application's hosts, ports or connector groups; each option replaces its list
+    /// Change an application's hosts, ports, connector groups or routing; each option replaces its list
     #[command(aliases = ["update", "edit"])]
     Set(set::Set),
     /// Rename an application; policies follow, and sessions stay open

@@ -1,4 +1,4 @@
-//! `selvedge app set`: moves an application to other hosts, ports or connectors.
+//! `selvedge app set`: changes an application's hosts, ports, connectors or routing.
 
 use std::process::ExitCode;
 
@@ -9,7 +9,7 @@ use selvedge_domain::name::Host;
 use selvedge_domain::spec::{Key, Kind, Object, Segment};
 
 use super::create::{missing_zone, wider_segment};
-use super::target;
+use super::{routing, target};
 use crate::args::Global;
 use crate::command;
 use crate::command::people::delegation::{led_groups, replaced};
@@ -17,7 +17,7 @@ use crate::command::policy::{apply, object};
 
 #[derive(Debug, clap::Args)]
 #[group(skip)]
-#[command(group = clap::ArgGroup::new("what").required(true).multiple(true))]
+#[command(group = clap::ArgGroup::new("what").required(true).multiple(true).args(routing::OPTIONS))]
 pub struct Set {
     #[arg(help = target::HELP)]
     name: String,
@@ -33,6 +33,8 @@ pub struct Set {
     /// Connector group that reaches it; may be repeated
     #[arg(long, aliases = ["connector", "connector-group"], group = "what", value_name = "GROUP")]
     connectors: Vec<String>,
+    #[command(flatten)]
+    routing: routing::Routing,
     /// Change the hosts even if another application, such as a wildcard or a network, covers an old or new one
     #[arg(long)]
     force: bool,
@@ -63,6 +65,7 @@ impl Set {
         app.tcp = replaced(app.tcp, &self.port);
         app.udp = replaced(app.udp, &self.udp_port);
         app.connector_groups = replaced(app.connector_groups, &self.connectors);
+        self.routing.apply_to(&mut app)?;
         if self.host.is_empty() {
             return Ok(app);
         }
@@ -113,6 +116,17 @@ mod tests {
         {
             let app = set(line).unwrap();
             assert_eq!([app.hosts, app.networks, app.tcp].map(|list| list.join(",")).join(" "), expected);
+        }
+    }
+
+    #[test]
+    fn routing_options_become_the_fields_of_a_file() {
+        let app =
+            serde_json::json!(set("--balance wiki --check https --check-path /up --weight dc=9,cloud=1").unwrap());
+        let expected = serde_json::json!([true, { "protocol": "https", "path": "/up" }, { "dc": 9, "cloud": 1 }]);
+        assert_eq!(serde_json::json!([app["balance"], app["check"], app["weights"]]), expected);
+        for line in ["wiki --check-path /up", "wiki --weight dc", "wiki --weight dc=-1", "wiki --weight dc=1,dc=2"] {
+            set(line).unwrap_err();
         }
     }
 

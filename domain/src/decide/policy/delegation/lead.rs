@@ -71,7 +71,12 @@ impl Transaction {
                         .entry(delegation.id())
                         .or_insert_with(|| DestinationSet::of(&Destinations::allotted(delegation)));
                     check_is_within(delegation, allotted, new).map_err(refused)?;
-                    changes_reserved_field(old, new).then_some("leads cannot change `groups`, `owners` or `regions`")
+                    if changes_check(old, new) {
+                        Some("leads cannot change `check`, or the hosts and ports that it is sent to")
+                    } else {
+                        changes_reserved_field(old, new)
+                            .then_some("leads cannot change `groups`, `owners` or `regions`")
+                    }
                 }
                 None => used_by_others
                     .contains(&segment.id())
@@ -180,6 +185,14 @@ fn changes_reserved_field(old: Option<&Segment>, new: &Segment) -> bool {
             .zip(&new.owners)
             .all(|(old, new)| old.name == new.name || (old.id.is_some() && old.id == new.id));
     !keeps_owners || (&old.groups, &old.regions) != (&new.groups, &new.regions)
+}
+
+/// A check makes connectors send a request that no policy has allowed.
+fn changes_check(old: Option<&Segment>, new: &Segment) -> bool {
+    let request = |it: &Segment| {
+        Some((it.check.clone()?, Vec::from_iter(it.checked_hosts()), Vec::from_iter(it.checked_ports())))
+    };
+    old.and_then(request) != request(new)
 }
 
 fn refused(message: impl Into<String>) -> Rejected {

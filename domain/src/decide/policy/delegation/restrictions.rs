@@ -174,6 +174,7 @@ fn is_same_route(old: &Segment, new: &Segment) -> bool {
     ((old.disabled, old.disabled_by_lead) == (new.disabled, new.disabled_by_lead) || may_toggle)
         && (&old.hosts, &old.networks, &old.ports, &old.connector_groups, old.inclusive)
             == (&new.hosts, &new.networks, &new.ports, &new.connector_groups, new.inclusive)
+        && (&old.weights, old.balance) == (&new.weights, new.balance)
 }
 
 /// Returns true if a condition, in Cedar's JSON form, may tell hosts of an allotment apart.

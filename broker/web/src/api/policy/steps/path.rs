@@ -23,6 +23,7 @@ pub struct PathSteps {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum ConnectorStatus {
     Ready,
+    Failing,
     ServerDown,
     NotAllowed,
     Offline,
@@ -39,10 +40,17 @@ impl PathSteps {
         if segment.internet && segment.connector_groups.is_empty() {
             return Self { path: AccessStep::ok(StepKind::Path, "direct from the gateway"), server: unchecked() };
         }
+        let failing = routing.map(|routing| routing.failing(state, segment.id(), endpoint)).unwrap_or_default();
         let mut connectors = Vec::new();
         for group in segment.connector_groups.iter().filter_map(|id| state.by_id::<ConnectorGroup>(*id)) {
             for row in state.connectors_of(group.id()).filter(|row| !row.revoked) {
                 let status = match segment.admits(&group.region) {
+                    true if failing.iter().any(|it| {
+                        it.connector == row.id() && it.instance.is_none() && (it.is_ejected || it.endpoint.is_some())
+                    }) =>
+                    {
+                        ConnectorStatus::Failing
+                    }
                     true => status_of(state, routing, &row, endpoint),
                     false => ConnectorStatus::OutsideRegions,
                 };
@@ -50,7 +58,8 @@ impl PathSteps {
             }
         }
         let rtt_ms = routing.and_then(|routing| routing.app_rtt_ms(state, segment.id(), endpoint));
-        let steps = Self::through(&connectors, rtt_ms);
+        let mut steps = Self::through(&connectors, rtt_ms);
+        steps.path.details.extend(failing.iter().map(|it| format!("Routing: {}", it.with_age())));
         let accepts_sessions = |broker: Broker| {
             let is_alive = routing.is_none_or(|routing| routing.load(broker.node).is_some_and(|load| !load.draining));
             is_alive && !broker.removed && !broker.draining && !broker.edge.is_empty() && segment.admits(&broker.region)
@@ -75,6 +84,10 @@ impl PathSteps {
             ConnectorStatus::Ready => rtt_ms.map_or_else(unchecked, |ms| {
                 AccessStep::ok(StepKind::Server, format!("responds to health checks in {ms:.1} ms"))
             }),
+            ConnectorStatus::Failing => {
+                AccessStep::failed(StepKind::Server, "the application is failing through every connector")
+                    .with_next("check the application's servers and its `check` (SE0428)")
+            }
             ConnectorStatus::ServerDown => {
                 AccessStep::failed(StepKind::Server, "the application does not respond to health checks")
                     .with_next(CHECK_SERVER)
@@ -137,7 +150,7 @@ fn status_of(state: &State, routing: Option<&Routing>, row: &Connector, endpoint
 
 #[cfg(test)]
 mod tests {
-    use super::ConnectorStatus::{NotAllowed, Offline, OutsideRegions, Ready, ServerDown};
+    use super::ConnectorStatus::{Failing, NotAllowed, Offline, OutsideRegions, Ready, ServerDown};
     use super::PathSteps;
 
     #[test]
@@ -152,6 +165,8 @@ mod tests {
             ),
             (vec![Offline, ServerDown], None, "ok failed: through connector `c1`"),
             (vec![Ready, ServerDown], Some(1.0), "ok ok: through connector `c0`"),
+            (vec![Failing, Ready], Some(1.0), "ok ok: through connector `c1`"),
+            (vec![Failing, Offline], Some(1.0), "ok failed: through connector `c0`"),
             (vec![Ready], None, "ok unknown: through connector `c0`"),
         ] {
             let connectors = Vec::from_iter(statuses.into_iter().enumerate().map(|(at, it)| (it, format!("c{at}"))));
