@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
+use std::time::Duration;
 
 use selvedge_e2e::network::{is_inside, sh};
 use selvedge_e2e::shop::{Shop, session};
@@ -117,4 +118,23 @@ fn the_doctor_names_the_failing_step_and_disturbs_no_session() {
     expect(&shop, 2, "was revoked");
     shop.deployment.kill_broker(0);
     expect(&shop, 2, "cannot connect");
+}
+
+#[test]
+fn a_thousand_aborted_sessions_and_a_silent_one_eject_nobody() {
+    let mut shop = Shop::open(1);
+    shop.deployment.connector("second", &["shop.internal"]);
+    wait("both connectors", || shop.deployment.attachments().len() == 2);
+    let address = shop.listener(&shop.deployment.client("ann", "ann@test.example"));
+    let _silent = TcpStream::connect(address).unwrap();
+    for number in 0..1_000 {
+        let mut stream = TcpStream::connect(address).unwrap();
+        rustix::net::sockopt::set_socket_linger(&stream, Some(Duration::ZERO)).unwrap();
+        stream.write_all(b"x").unwrap();
+        // Resets them at different stages of opening.
+        std::thread::sleep(Duration::from_millis(number % 25));
+    }
+    let _open = session(address);
+    let path = shop.deployment.json(&["path", "ann@test.example", &shop.target(), "--json"]);
+    assert_eq!(path["failing"], serde_json::json!([]));
 }

@@ -152,3 +152,24 @@ fn a_session_lasts_until_the_sign_in_expires_and_the_same_configuration_is_renew
     sign_in(&phone, "ann");
     office.session(&phone);
 }
+
+#[test]
+#[ignore = "interop"]
+fn a_portal_outside_an_applications_regions_loses_its_sessions_and_gets_no_new_ones() {
+    let Some(office) = Office::open(1, "") else { return };
+    let deployment = &office.deployment;
+    let app = deployment.ok(&["get", "Segment", "shop", "-o", "yaml"]);
+    let applied = deployment.apply(&format!("{app}\nregions: [here]\n"));
+    assert!(selvedge_e2e::said(&applied).contains("portal group `phones` can decrypt"), "{applied:?}");
+    let phone = office.signed_in("ann", "pixel", 2);
+    let session = office.session(&phone);
+    let shop = session.peer_addr().unwrap();
+    deployment.apply_lines(
+        "{kind: Region, name: virginia}
+         {kind: PortalGroup, name: phones, hostname: apps.portal.test, region: virginia}",
+    );
+    deployment.record("session.close", |close| close["host"] == "shop.internal");
+    assert_cut(session, "the region");
+    assert!(phone.within(|| exchange(shop)).is_err());
+    deployment.record("session.denied", |denied| denied["reason"] == "outside_regions");
+}
