@@ -35,6 +35,9 @@ const CODE: &str = "SE0429";
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Fills a packet even with jumbo frames, and stays below the edge's limit for headers.
 const PADDING_BYTES: usize = 9_000;
+const SMALL_BYTES: usize = 16;
+/// Shorter than a broker waits for a ClientHello.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const CLOCK_OFFSET_MAX: Duration = Duration::from_secs(30);
 
 /// In the order in which they are passed.
@@ -146,10 +149,14 @@ impl<'a> Machine<'a> {
     }
 
     async fn probe(&self, broker: &Broker) -> Outcome {
+        let address = dial::target(self.via, broker).address;
         let stream = match self.connect(broker).await {
+            Ok(connected) if connected.way.websocket && loses_large_packets(address).await => {
+                return Outcome { passed_until: Some(Step::Tcp), failures: vec![only_small_packets()] };
+            }
             Ok(connected) => connected.stream.0,
             Err(error) => {
-                let failure = explain(dial::target(self.via, broker).address, &error).await;
+                let failure = explain(address, &error).await;
                 let passed_until = [Step::Tcp, Step::Name].into_iter().find(|step| *step < failure.0);
                 return Outcome { passed_until, failures: vec![failure] };
             }
@@ -206,19 +213,31 @@ async fn explain(address: &str, error: &Error) -> Failure {
     let step = match error {
         Error::Connect(_) if matches!(timeout(CONNECT_TIMEOUT, lookup_host(address)).await, Ok(Ok(_))) => Step::Tcp,
         Error::Connect(_) => Step::Name,
-        Error::Silent if answers_small_packet(address).await => {
-            return (Step::LargePackets, "a small packet is answered, but the TLS handshake is not".to_owned());
-        }
+        Error::Silent if answers(address, SMALL_BYTES).await => return only_small_packets(),
+        // The broker may have timed out first.
+        Error::Handshake(_) if loses_large_packets(address).await => return only_small_packets(),
         _ if is_about_time => Step::Clock,
         _ => Step::Tls,
     };
     (step, error.to_string())
 }
 
+fn only_small_packets() -> Failure {
+    (Step::LargePackets, "a small packet is answered, but the TLS handshake is not".to_owned())
+}
+
+async fn loses_large_packets(address: &str) -> bool {
+    answers(address, SMALL_BYTES).await && !answers(address, PADDING_BYTES).await
+}
+
 /// A running broker closes a connection that does not begin with TLS.
-async fn answers_small_packet(address: &str) -> bool {
+async fn answers(address: &str, bytes: usize) -> bool {
     let Ok(Connected { mut stream, .. }) = outbound::tcp(address, CONNECT_TIMEOUT).await else { return false };
-    stream.write_all(b"selvedge doctor\r\n").await.is_ok() && timeout(CONNECT_TIMEOUT, stream.read_u8()).await.is_ok()
+    let exchange = async {
+        stream.write_all(&vec![0; bytes]).await?;
+        stream.read_u8().await
+    };
+    timeout(PROBE_TIMEOUT, exchange).await.is_ok()
 }
 
 fn wrong_clock(headers: &MetadataMap) -> Option<Failure> {

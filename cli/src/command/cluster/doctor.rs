@@ -77,10 +77,15 @@ async fn examine(of: &OfBroker, global: &Global) -> anyhow::Result<Report> {
             Err(why) => report.error(
                 selvedge_broker::config::Error::CODE,
                 "configuration",
-                output::chain(&why),
+                without_excerpt(&why),
                 "correct the file",
             ),
         }
     }
     Ok(report)
+}
+
+/// A finding has one line, but the TOML parser quotes the file.
+fn without_excerpt(error: &anyhow::Error) -> String {
+    Vec::from_iter(output::chain(error).lines().filter(|line| !line.contains(" |"))).join(": ")
 }
