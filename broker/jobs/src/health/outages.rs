@@ -162,7 +162,7 @@ mod tests {
             ),
             (Object::Machine(EnrolKind::Agent, id), "agent_rules_too_large a, machine_not_ready a (1-7)"),
             (Object::Broker(7), "broker_lags a, disk_slow a, link_slow a"),
-            (Object::Application(id), "application_unreachable a"),
+            (Object::Application(id), "application_degraded a, application_unreachable a"),
             (Object::ConnectorGroup(id), ""),
         ] {
             let stored = Object::parse(object.kind(), &object.id()).unwrap();
