@@ -6,7 +6,7 @@
 //!
 //! **Source** RFC 9113, section 5.5: frames of an unknown type are ignored, so older builds accept them.
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -146,7 +146,15 @@ impl AsyncRead for Watched {
 }
 
 impl AsyncWrite for Watched {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(buf)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         if self.progress.len() == PROGRESS_FRAME.len() {
             // These bytes show progress too, and may continue a frame.
             self.progress = &[];
@@ -154,11 +162,16 @@ impl AsyncWrite for Watched {
         self.sent_at.get_or_insert_with(Instant::now);
         self.received = None;
         if self.poll_progress(cx)?.is_ready()
-            && let Poll::Ready(written) = Pin::new(&mut self.stream).poll_write(cx, buf)
+            && let Poll::Ready(written) = Pin::new(&mut self.stream).poll_write_vectored(cx, parts)
         {
             return Poll::Ready(written);
         }
         self.poll_blocked(cx)
+    }
+
+    /// Otherwise HTTP/2 writes a frame's header and payload separately, and each wakes the other broker.
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
     }
 
     /// HTTP/2 flushes after each read, and only between frames.
