@@ -54,14 +54,40 @@ impl GroupLeast {
         Self(least)
     }
 
+    /// For each of the question's brokers, the cost of its cheapest path to one of `connectors`.
+    ///
+    /// Connectors in one place have the same estimated RTT, so a broker compares only the first of each place with those
+    /// that it has measured.
+    pub(super) fn cheapest(&self, question: &Question, connectors: &[&Connector]) -> Vec<Option<Cost>> {
+        let Some(any) = question.brokers.first() else { return Vec::new() };
+        let penalty_ms = |connector: &Connector| {
+            let cost = self.cost(question, any, connector);
+            cost.not_preferred_ms + cost.app_over_group_ms + cost.load_over_group_ms
+        };
+        let mut by_penalty = Vec::from_iter(connectors.iter().map(|it| (penalty_ms(it), *it)));
+        by_penalty.sort_by(|a, b| a.0.total_cmp(&b.0));
+        let mut by_place = BTreeMap::<_, Vec<&Connector>>::new();
+        let mut by_broker = BTreeMap::<u64, Vec<&Connector>>::new();
+        for (_, connector) in by_penalty {
+            let place = connector.place.map(|it| (it.latitude.to_bits(), it.longitude.to_bits()));
+            by_place.entry(place).or_default().push(connector);
+            for link in &connector.links {
+                by_broker.entry(link.broker).or_default().push(connector);
+            }
+        }
+        let cheapest = |broker: &Broker| {
+            let linked = by_broker.get(&broker.node).into_iter().flatten();
+            let others =
+                by_place.values().filter_map(|all| all.iter().find(|it| measured_rtt_ms(broker, it).is_none()));
+            let costs = linked.chain(others).map(|it| self.cost(question, broker, it));
+            costs.min_by(|a, b| a.total_ms.total_cmp(&b.total_ms))
+        };
+        question.brokers.iter().map(cheapest).collect()
+    }
+
     /// The cost without the RTT between client and broker.
     pub(super) fn cost(&self, question: &Question, broker: &Broker, connector: &Connector) -> Cost {
-        let measured_to_connector = connector
-            .links
-            .iter()
-            .find(|link| link.broker == broker.node && link.heard_age_ms <= HEARD_AGE_MS_MAX)
-            .and_then(|link| link.rtt_ms)
-            .and_then(sane_rtt_ms);
+        let measured_to_connector = measured_rtt_ms(broker, connector);
         let outside = [question.brokers_outside.get(&broker.node), question.connectors_outside.get(&connector.id)];
         let not_preferred_ms = outside.iter().flatten().count() as f64 * NOT_PREFERRED_MS;
         let broker_connector_ms =
@@ -87,6 +113,11 @@ impl GroupLeast {
 
 pub(super) fn sane_rtt_ms(rtt_ms: f64) -> Option<f64> {
     (rtt_ms.is_finite() && rtt_ms >= 0.0).then_some(rtt_ms.min(RTT_MS_MAX))
+}
+
+fn measured_rtt_ms(broker: &Broker, connector: &Connector) -> Option<f64> {
+    let link = connector.links.iter().find(|link| link.broker == broker.node && link.heard_age_ms <= HEARD_AGE_MS_MAX);
+    sane_rtt_ms(link?.rtt_ms?)
 }
 
 fn app_rtt_ms(connector: &Connector) -> f64 {

@@ -90,16 +90,15 @@ impl Table {
         let mut pool_of = BTreeMap::new();
         let mut pools = Vec::new();
         for (group, members) in groups {
-            let best = |broker: &Broker| match broker_fate(&question, broker) {
-                Some(_) => None,
-                None => members.iter().map(|it| cost(broker, it)).min_by(|a, b| a.total_ms.total_cmp(&b.total_ms)),
-            };
+            let best = question.brokers.iter().zip(least.cheapest(&question, &members));
             pool_of.extend(members.iter().map(|it| (it.id, pools.len())));
             pools.push(Pool {
                 hash: hash(group),
                 weight: weight(group).max(1),
                 entries: rank(&members),
-                best: question.brokers.iter().map(best).collect(),
+                best: best
+                    .map(|(broker, cost)| if broker_fate(&question, broker).is_none() { cost } else { None })
+                    .collect(),
                 estimates: vec![OnceLock::new(); question.brokers.len() + 1],
             });
         }

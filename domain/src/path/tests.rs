@@ -229,3 +229,29 @@ fn users_follow_weights_and_move_only_to_the_group_that_gains() {
     }
     assert_eq!([in_cloud(0, true).len(), in_cloud(0, false).len()], [0, 1_000], "0 is a standby");
 }
+
+#[test]
+fn the_cheapest_path_of_each_broker_is_that_of_comparing_every_pair() {
+    let places = [FRANKFURT, VIRGINIA, TOKYO];
+    for seed in 0..200_u64 {
+        let pick =
+            |salt: u64, count: u64| u64::from(crate::sha256(&[&seed.to_be_bytes(), &salt.to_be_bytes()])[0]) % count;
+        let one = |seq: u64| {
+            let link = (1 + pick(seq + 100, 4), pick(seq + 200, 250) as f64);
+            let group = pick(seq, 5);
+            Connector {
+                load: pick(seq + 300, 10) as f64 / 10.0,
+                ..connector(seq, group, places[group as usize % 3], &[link])
+            }
+        };
+        let brokers = (1..=4).map(|node| broker(node, places[node as usize % 3], None)).collect();
+        let mut q = question(brokers, (1..=8).map(one).collect());
+        q.connectors_outside.insert(Id::new(1, 1 + pick(400, 8)), Outside::Preferred);
+        let least = cost::GroupLeast::of(&q.connectors);
+        let cheapest = least.cheapest(&q, &Vec::from_iter(&q.connectors));
+        for (broker, found) in q.brokers.iter().zip(cheapest) {
+            let expected = q.connectors.iter().map(|it| least.cost(&q, broker, it).total_ms).fold(f64::MAX, f64::min);
+            assert!((found.unwrap().total_ms - expected).abs() < 1e-9, "seed {seed}, broker {}", broker.node);
+        }
+    }
+}

@@ -10,7 +10,7 @@ use selvedge_domain::{Id, State};
 use selvedge_proto::control::{Ejection, TargetRtt};
 
 use super::ejections::why_avoided;
-use super::{Asker, Routing, Soft, changes, chosen};
+use super::{Asker, Heard, Routing, Soft, changes, chosen};
 
 /// Why a draining connector is not chosen.
 const STOPPING: &str = "stopping";
@@ -77,11 +77,12 @@ impl Routing {
             .filter(|broker| !broker.removed && (broker.node == self.node || !broker.edge.is_empty()))
             .map(|broker| self.broker(soft, state, broker))
             .collect();
+        let others = Vec::from_iter(soft.brokers.iter().filter(|(_, heard)| heard.alive()));
         let connectors: Vec<path::Connector> = BTreeSet::from_iter(groups.clone())
             .into_iter()
             .flat_map(|group| state.connectors_of(group))
             .filter(|connector| !connector.revoked)
-            .map(|connector| self.connector(soft, state, connector, target))
+            .map(|connector| self.connector(soft, &others, state, connector, target))
             .collect();
         let weights = groups.zip(segment.weights.iter().copied()).collect();
         let mut question = path::Question { at, brokers, connectors, weights, ..path::Question::default() };
@@ -121,7 +122,15 @@ impl Routing {
         }
     }
 
-    fn connector(&self, soft: &Soft, state: &State, connector: rows::Connector, target: &str) -> path::Connector {
+    /// `others` are the brokers that are alive.
+    fn connector(
+        &self,
+        soft: &Soft,
+        others: &[(&u64, &Heard)],
+        state: &State,
+        connector: rows::Connector,
+        target: &str,
+    ) -> path::Connector {
         let (id, group) = (connector.id(), connector.group.unwrap_or_default());
         let region = state.by_id::<rows::ConnectorGroup>(group).map(|group| group.region).unwrap_or_default();
         let mut found = path::Connector {
@@ -158,7 +167,7 @@ impl Routing {
             take(link, here.load_permille, problem, rtt);
             ejections = Some(&here.ejections);
         }
-        for (node, heard) in soft.brokers.iter().filter(|(_, heard)| heard.alive()) {
+        for &(node, heard) in others {
             let Some(there) = heard.lists.connectors.get(&id) else { continue };
             let heard_age_ms = heard.at.elapsed().as_millis() as u64;
             let rtt_ms = (there.rtt_us > 0).then_some(there.rtt_us as f64 / 1_000.0);
