@@ -80,6 +80,8 @@ pub(super) struct Health {
     pub(super) instances: Mutex<Instances>,
     /// Notified to check one target again, if it has a [`Check`].
     hurried: Mutex<BTreeMap<Key, Arc<Notify>>>,
+    /// The brokers that have yet to be told of a stalled hop.
+    stalled_hops: Mutex<BTreeSet<u64>>,
     /// Notified to check all targets again.
     again: Notify,
     changed: Notify,
@@ -95,6 +97,7 @@ impl Default for Health {
             found: Mutex::default(),
             instances: Mutex::default(),
             hurried: Mutex::default(),
+            stalled_hops: Mutex::default(),
             again: Notify::new(),
             changed: Notify::new(),
             slow: Semaphore::new(CHECKS_MAX),
@@ -150,6 +153,12 @@ impl Health {
     pub(super) fn fail(&self, key: &Key, all: &[SocketAddr], address: SocketAddr, fault: Fault) {
         debug!(host = key.0, %address, %fault, "an instance has failed");
         self.instances.lock().fail(key, all, address, fault, boot_ms());
+        self.changed();
+    }
+
+    /// Tells a broker that data on a hop to it has timed out.
+    pub(super) fn note_stalled_hop(&self, node: u64) {
+        self.stalled_hops.lock().insert(node);
         self.changed();
     }
 
@@ -370,6 +379,7 @@ async fn check(role: &Role, key: &Key, wanted: Option<&Check>, usual: &mut BTree
 fn report(role: &Role, reported: &mut BTreeMap<u64, (control::Health, Instant, CancellationToken)>) {
     let links = role.links.all();
     let ejections = role.health.instances.lock().report(boot_ms());
+    let stalled_hops = std::mem::take(&mut *role.health.stalled_hops.lock());
     reported.retain(|_, (.., closed)| !closed.is_cancelled());
     for link in links {
         let node = link.broker.node;
@@ -378,10 +388,12 @@ fn report(role: &Role, reported: &mut BTreeMap<u64, (control::Health, Instant, C
             parked: role.parked.tickets(node),
             draining: role.drain.is_cancelled(),
             ejections: ejections.clone(),
+            hop_stalled: stalled_hops.contains(&node),
             ..role.health.report(node)
         };
         let is_due = reported.get(&node).is_none_or(|(last, at, _)| {
             at.elapsed() >= REPORT_INTERVAL.max(link.rest() * REPORT_RESTS)
+                || report.hop_stalled
                 || last.down != report.down
                 || last.ejections != report.ejections
                 || last.not_allowed != report.not_allowed

@@ -33,7 +33,7 @@ use super::app::App;
 use super::custody::Custody;
 use super::handshake::Secured;
 use super::session::Request;
-use super::{Entry, Role, reports};
+use super::{Entry, Role, reports, stalls};
 
 /// How long the last frames may take to leave, and the application to take the last bytes of a client that has given up.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -291,7 +291,8 @@ async fn hops(
         }
         carrier.set_gate(Gate::Fenced(fence.shared()));
         attached.cancel();
-        let dead = contact::dead(role.links.contact(broker), raw_socket(hop.get_ref().0.tcp()));
+        let socket = raw_socket(hop.get_ref().0.tcp());
+        let dead = contact::dead(role.links.contact(broker), socket);
         let carried = async {
             let over = carrier.carry(&mut hop).await;
             let release = if hop_id != 0 && role.spares.has_room() { Release::Offer } else { Release::Never };
@@ -328,6 +329,7 @@ async fn hops(
                 }
             },
             error = seldom(dead) => error,
+            never = stalls::watch_hop(role, broker, socket, &held.counts.forth) => match never {},
         };
         debug!(%error, "session paused");
         carrier.set_gate(Gate::Closed);

@@ -20,6 +20,7 @@ mod role;
 mod session;
 mod shutdown;
 mod spares;
+mod stalls;
 #[cfg(test)]
 mod tests;
 mod unstarted;

@@ -3,11 +3,9 @@
 //! **Invariant:** silence never counts against an instance. It only brings the next health check forward.
 
 use std::convert::Infallible;
-use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::Ordering;
-use std::task::Poll;
 use std::time::Duration;
 
 use selvedge_link::copy::Counts;
@@ -20,9 +18,8 @@ use tokio::time::{sleep, timeout};
 use super::Role;
 use super::health::{CHECK_TIMEOUT, Key};
 use super::instances::Fault;
+use super::stalls::{LOOK_INTERVAL, more_sent, next_timeout};
 
-/// How often a connection is examined while it has unacknowledged data.
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 /// A single timeout is ordinary packet loss.
 const RETRANSMISSIONS_MIN: u8 = 2;
 
@@ -64,22 +61,19 @@ impl Upstream {
     /// Must be polled after the future that moves the bytes, and only while the connection is open.
     pub(super) async fn watch(upstream: Option<&Self>, role: &Role, counts: &Counts) -> Infallible {
         let Some(upstream) = upstream else { return std::future::pending().await };
-        let sent = || counts.back.load(Ordering::Relaxed);
         loop {
             sleep(LOOK_INTERVAL).await;
             if counts.forth.load(Ordering::Relaxed) == 0 {
                 role.health.hurry(&upstream.target);
             }
-            let mut judged = 0;
-            while let Some(timeouts) = retransmissions(upstream.socket) {
-                if std::mem::replace(&mut judged, timeouts) != timeouts && timeouts >= RETRANSMISSIONS_MIN {
+            let mut timeouts = 0;
+            while let Some(next) = next_timeout(upstream.socket, timeouts).await {
+                timeouts = next;
+                if timeouts >= RETRANSMISSIONS_MIN {
                     Box::pin(upstream.judge_stall(role)).await;
                 }
-                sleep(LOOK_INTERVAL).await;
             }
-            // An idle session has no timer. This needs no waker: the count changes only while this task runs.
-            let before = sent();
-            poll_fn(|_| if sent() == before { Poll::Pending } else { Poll::Ready(()) }).await;
+            more_sent(&counts.back).await;
         }
     }
 

@@ -6,8 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
+use selvedge_e2e::links::link;
+use selvedge_e2e::network::{is_inside, sh};
 use selvedge_e2e::shop::{Shop, session};
-use selvedge_e2e::{Deployment, binary, http_get, wait, wait_for};
+use selvedge_e2e::{Deployment, binary, http_get, tool, wait, wait_for};
 use serde_json::Value;
 
 const KEPT: &str = "selvedge_edge_spare_hops ";
@@ -186,6 +188,29 @@ fn a_request_that_a_frozen_connector_may_have_is_not_sent_to_another() {
     wait("the second connector", || till.send("later").is_ok());
     assert_eq!(till.times("pay"), usize::from(sent.is_ok()));
     till.shop.deployment.signal("connector", Signal::CONT);
+}
+
+#[test]
+fn a_stalled_hop_closes_its_connectors_spares_so_that_the_next_session_reaches_a_peer() {
+    let nft = tool("nft");
+    if !is_inside("spare_hops::a_stalled_hop_closes_its_connectors_spares_so_that_the_next_session_reaches_a_peer") {
+        return;
+    }
+    let shop = Shop::prepare(1);
+    let relay = link(shop.deployment.brokers[0].edge, Duration::ZERO);
+    let mut till = Till::open_via(shop, &[], &[("b1", relay)]);
+    // It keeps later sessions at the first connector.
+    let mut held = session(till.listener);
+    till.shop.deployment.connector("second", &["shop.internal"]);
+    wait("both connectors", || till.shop.deployment.attachments().len() == 2);
+    till.warm_up();
+    let rule = format!("tcp dport {} meta length > 1400 drop", relay.port());
+    sh(&format!("{} 'table ip thin {{ chain in {{ type filter hook input priority 0; {rule}; }}; }}'", nft.display()));
+    let large = "x".repeat(4_000);
+    writeln!(held, "{large}").unwrap();
+    wait("the end of the spares", || till.metric(0, KEPT) == 0);
+    till.send(&large).unwrap();
+    assert_eq!(till.times(&large), 2);
 }
 
 #[test]

@@ -98,6 +98,8 @@ pub(crate) struct End {
     /// Held while the next withheld ticket waits for its return.
     pub(crate) ticket_return: tokio::sync::Mutex<()>,
     pub(crate) spares: super::spares::Spares,
+    /// Notified when a connector reports a stalled hop.
+    pub(crate) hop_stalled: Notify,
     pub(crate) opens: Buckets,
     pub(crate) moves: Buckets,
     pub(crate) joins: Buckets,
@@ -159,6 +161,7 @@ impl End {
             ticket_window: Arc::new(Semaphore::new(TICKETS_PER_STREAM_MAX)),
             ticket_return: tokio::sync::Mutex::default(),
             spares: Default::default(),
+            hop_stalled: Notify::new(),
             opens: Buckets::default(),
             moves: Buckets::default(),
             joins: Buckets::default(),

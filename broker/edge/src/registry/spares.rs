@@ -118,6 +118,8 @@ impl Edge {
                 () = tokio::time::sleep(LIFE) => {}
                 () = owner.closed.cancelled() => {}
                 () = connector.closed.cancelled() => {}
+                // A session on a new hop tests the path with its handshake, and can still go to another connector.
+                () = connector.hop_stalled.notified() => {}
             }
             drop((owner.spares.remove(|spare| spare.session == session), counted));
         };

@@ -427,7 +427,12 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
             let left_ms = edge.lease_left_for(end.subject);
             end.send(Out::LeaseLeft(LeaseLeft { nonce: ask.nonce, left_ms, is_ending: lease::is_ending(edge) }));
         }
-        In::Health(health) if is_connector => edge.routing.health(end.subject, &health),
+        In::Health(health) if is_connector => {
+            if health.hop_stalled {
+                end.hop_stalled.notify_waiters();
+            }
+            edge.routing.health(end.subject, &health);
+        }
         In::DialAnswer(answer) if is_connector => edge.dials.answered(end.subject, &answer),
         In::SessionReport(report) if is_connector => keep::take(edge, end, report),
         In::CutDone(done) if is_connector || is_gateway => edge.dials.cut_done(end.subject, &done.session),
