@@ -36,6 +36,7 @@ const CHANGE_DEADLINE: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(500);
 const READ_HEADER: &str = "selvedge-read";
 const POSITION_HEADER: &str = "selvedge-position";
+const AGE_HEADER: &str = "selvedge-age-ms";
 const KEEPALIVE: Duration = Duration::from_secs(30);
 /// Limit on the size of a response, and on the length of one line of a stream.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
@@ -127,6 +128,8 @@ pub enum Read {
     Local,
     /// Includes everything committed before the request
     Linearizable,
+    /// State of the broker on this machine, even without a quorum; needs root, and no credential
+    Stale,
 }
 
 /// Client for the admin API of one cluster.
@@ -169,6 +172,30 @@ impl Client {
         })
     }
 
+    /// Creates a client that reads from this machine's broker, through its local socket.
+    #[cfg(feature = "broker")]
+    pub fn stale(socket: std::path::PathBuf) -> Result<Self, Error> {
+        const ENDPOINT: &str = "http://admin.sock";
+        // Never checked, because the socket needs no TLS.
+        let pin = Pin::from([0; 32]);
+        let http = http(pin)?.no_proxy().https_only(false).unix_socket(socket).build().map_err(Error::Http)?;
+        Ok(Self {
+            direct: http.clone(),
+            http,
+            endpoints: vec![Url::parse(ENDPOINT).map_err(|_| Error::Endpoint(ENDPOINT.to_owned()))?],
+            pin,
+            token: Token::new("none"),
+            read: Some(Read::Stale),
+            seen: Seen::of(pin),
+            change_timeout: CHANGE_TIMEOUT,
+        })
+    }
+
+    /// Returns true if only this machine's broker is asked.
+    pub fn is_stale(&self) -> bool {
+        self.read == Some(Read::Stale)
+    }
+
     /// Waits for each change as long as brokers work on it: for large changes whose response no retry can repeat.
     pub fn for_bulk_changes(self) -> Self {
         Self { change_timeout: QUESTION_TIMEOUT, ..self }
@@ -176,6 +203,9 @@ impl Client {
 
     /// Returns one client for each broker that serves `web`, for data that every broker keeps to itself.
     pub async fn brokers(&self) -> Result<Vec<Self>, Error> {
+        if self.is_stale() {
+            return Ok(vec![self.clone()]);
+        }
         let view: ClusterView = self.read("/api/v1/cluster", &[]).await?;
         let present = view.brokers.iter().filter(|row| !row.removed);
         Ok(present.filter_map(|row| self.at(&row.web)).collect())
@@ -188,6 +218,9 @@ impl Client {
 
     /// Returns a client for the broker whose web listener is at `host:port`.
     pub fn at(&self, address: &str) -> Option<Self> {
+        if self.is_stale() {
+            return None;
+        }
         let endpoint = Url::parse(&format!("https://{address}")).ok()?;
         Some(Self { endpoints: vec![endpoint], ..self.clone() })
     }
@@ -242,7 +275,10 @@ impl Client {
                     request = request.timeout(limit);
                 }
                 match self.send(&mut throttle, request).await {
-                    Ok(response) if response.status().is_success() => return Ok((shown(endpoint), response)),
+                    Ok(response) if response.status().is_success() => {
+                        warn_if_stale(&response);
+                        return Ok((shown(endpoint), response));
+                    }
                     Ok(response) => match refusal(response).await {
                         // Another broker may be able to handle the request.
                         Error::Refused { status: 429 | 500.., detail, .. } => tried.push((shown(endpoint), detail)),
@@ -471,6 +507,21 @@ fn http(pin: Pin) -> Result<reqwest::ClientBuilder, Error> {
         .https_only(true)
         .connect_timeout(CONNECT_TIMEOUT)
         .tcp_keepalive(KEEPALIVE))
+}
+
+/// Labels the output of a command once, on standard error.
+fn warn_if_stale(response: &Response) {
+    static WARNED: std::sync::Once = std::sync::Once::new();
+    let header = |name: &str| response.headers().get(name)?.to_str().ok();
+    if header(READ_HEADER) == Some("stale") {
+        let confirmed = match header(AGE_HEADER).and_then(|ms| ms.parse().ok()) {
+            Some(ms) => format!("a quorum last confirmed it {} ago", selvedge_types::span(ms)),
+            None => "no quorum has confirmed it since the broker started".to_owned(),
+        };
+        WARNED.call_once(|| {
+            crate::command::warn(format_args!("stale: this is only this broker's own data; {confirmed}"))
+        });
+    }
 }
 
 fn shown(endpoint: &Url) -> String {

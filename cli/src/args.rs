@@ -62,7 +62,7 @@ pub struct Global {
     pub token: Option<String>,
     #[arg(skip)]
     pub pin: Option<Pin>,
-    /// Read consistency: `local` or `linearizable`
+    /// Read consistency: `local`, `linearizable`, or `stale` for root on a broker
     #[arg(long, global = true, env = "SELVEDGE_READ", value_enum, value_name = "MODE", hide_possible_values = true)]
     pub read: Option<Read>,
     #[command(flatten)]

@@ -23,12 +23,13 @@ use selvedge_storage::engine::{self, Engine};
 use selvedge_storage::room::{Room, Roomy, open_with};
 use selvedge_storage::state::StateStore;
 use selvedge_storage::sync_times::SyncTimes;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{broadcast, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::Request;
 
 use crate::acquaintance::{self, Acquaintances};
+use crate::autopilot::{self, AutopilotChange};
 use crate::config::Options;
 use crate::core::Core;
 use crate::dial::{Dialer, PeerChannel, Purpose};
@@ -173,6 +174,18 @@ impl Cluster {
     /// **Errors**: [`Error::Membership`], [`Error::Refused`].
     pub async fn promote(&self, asker: &Asker, node: u64) -> Result<(), Error> {
         membership::change(&self.core, asker, Change::Promote(node)).await
+    }
+
+    /// Makes a voter a learner. If it leads, it hands the leadership over first.
+    ///
+    /// **Errors**: the remaining voters would have no quorum; the asker is no owner.
+    pub async fn demote(&self, asker: &Asker, node: u64) -> Result<(), Error> {
+        membership::change(&self.core, asker, Change::Demote(node)).await
+    }
+
+    /// What the autopilot does from now on while this broker leads.
+    pub fn autopilot_changes(&self) -> broadcast::Receiver<AutopilotChange> {
+        self.core.autopilot_changes.subscribe()
     }
 
     /// Drops a voter or learner that the registry lists as removed, on behalf of an owner.
@@ -528,6 +541,7 @@ async fn start(
         acquaintances,
         room,
         disks: Disks::new(log.log().sync_times(), options.dir.log_path()),
+        autopilot_changes: broadcast::Sender::new(membership::MEMBERS_MAX),
         no_room: AtomicBool::new(false),
         stalled: AtomicBool::new(false),
         log,
@@ -635,6 +649,7 @@ fn spawn(
         Job::restarting("expired-rows", core.clone(), housekeeping::forget),
         Job::restarting("ephemeral-identities", core.clone(), housekeeping::remove_ended).when(leads()),
         Job::restarting("end-dates", core.clone(), housekeeping::expire).when(leads()),
+        Job::restarting("autopilot", core.clone(), autopilot::run),
         Job::vital("membership", membership::keep(core.clone())),
     ] {
         core.jobs.start(job.ending_itself());

@@ -13,11 +13,12 @@ use selvedge_proto::peer::peer_client::PeerClient;
 use selvedge_storage::DataDir;
 use selvedge_storage::room::Room;
 use selvedge_storage::state::StateStore;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{broadcast, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::acquaintance::Acquaintances;
+use crate::autopilot::AutopilotChange;
 use crate::blocking::Blocking;
 use crate::clock::Clock;
 use crate::config::{LogLimits, Preset};
@@ -80,6 +81,7 @@ pub(crate) struct Core {
     pub(crate) shares: Shares,
     /// Held while this broker, as leader, changes the membership: one change at a time.
     pub(crate) changing: tokio::sync::Mutex<()>,
+    pub(crate) autopilot_changes: broadcast::Sender<AutopilotChange>,
     /// Leases are granted from this time on, boot clock in milliseconds: those of the previous epoch are over by then.
     pub(crate) leases_from_ms: u64,
     /// This broker stops once it has transferred leadership.

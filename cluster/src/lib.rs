@@ -10,6 +10,7 @@
 
 mod acquaintance;
 pub mod at_rest;
+mod autopilot;
 mod blocking;
 mod clock;
 mod cluster;
@@ -58,6 +59,7 @@ mod version;
 mod watchdog;
 mod watched;
 
+pub use autopilot::AutopilotChange;
 pub use blocking::Blocking;
 pub use clock::{Clock, ShiftedClock, SystemClock};
 pub use cluster::Cluster;

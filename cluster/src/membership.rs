@@ -14,7 +14,7 @@ use openraft::errors::{ClientWriteError, ForwardToLeader, RaftError};
 use openraft::raft::Precondition;
 use openraft::{ChangeMembers, EmptyNode, RaftMetrics};
 use selvedge_domain::rows::{Broker, BrokerRole};
-use selvedge_domain::{Asker, Credential, Permission, Rejected, RejectedCode, State};
+use selvedge_domain::{Asker, Credential, Feature, Permission, Rejected, RejectedCode, State};
 use selvedge_proto::peer as wire;
 use selvedge_proto::peer::change_request::Change;
 use tokio::time::Instant;
@@ -38,6 +38,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const KEEP_INTERVAL: Duration = Duration::from_millis(500);
 const FAREWELL: Duration = Duration::from_millis(500);
 const REMOVED_GRACE: Duration = Duration::from_secs(2);
+const NO_MAJORITY: &str = "too few of the remaining voters respond, so the cluster would lose its quorum";
 
 /// The result of one attempt.
 pub(crate) enum Attempt {
@@ -114,6 +115,7 @@ pub(crate) async fn change_here(
         let change = match change {
             Change::AddLearner(add) => format!("add broker {}", add.node),
             Change::Promote(node) => format!("promote broker {node}"),
+            Change::Demote(node) => format!("demote broker {node}"),
             Change::Remove(node) => format!("remove broker {node}"),
             Change::TransferLeader(_) => "transfer leadership".to_owned(),
         };
@@ -125,6 +127,9 @@ pub(crate) async fn change_here(
             Ok(()) => Attempt::Done,
             Err(error) => Attempt::Failed(error.to_string()),
         },
+        Change::Promote(node) if credential.is_none() && !state.may_claim_vote(*node, core.voters().len()) => {
+            Attempt::Done
+        }
         change => attempt(core, &state, change).await,
     }
 }
@@ -140,7 +145,7 @@ fn may_have(state: &State, caller: u64, credential: Option<&Credential>, change:
         // Enrolment is what makes a broker a member; others only pass on that it has arrived.
         Change::AddLearner(_) => Ok(()),
         Change::Promote(node) if *node == caller => Ok(()),
-        Change::Promote(_) | Change::Remove(_) | Change::TransferLeader(_) => {
+        Change::Promote(_) | Change::Demote(_) | Change::Remove(_) | Change::TransferLeader(_) => {
             Err(Rejected::new(RejectedCode::Forbidden, "this requires an owner's credential"))
         }
     }
@@ -171,7 +176,7 @@ async fn attempt(core: &Arc<Core>, state: &State, change: &Change) -> Attempt {
             if membership.nodes().count() >= MEMBERS_MAX {
                 return Attempt::Failed(format!("a cluster has at most {MEMBERS_MAX} members"));
             }
-            commit(core, ChangeMembers::AddNodes(BTreeMap::from([(add.node, EmptyNode::new())]))).await
+            commit(core, ChangeMembers::AddNodes(BTreeMap::from([(add.node, EmptyNode::new())])), false).await
         }
         Change::Promote(node) => {
             if is_voter(*node) {
@@ -183,18 +188,24 @@ async fn attempt(core: &Arc<Core>, state: &State, change: &Change) -> Attempt {
             if !row(*node).is_some_and(|row| !row.removed && row.has(BrokerRole::Voter)) {
                 return Attempt::Failed(format!("broker `{node}` does not have the role `voter`"));
             }
-            // A new leader would not know that it has to wait.
-            if core.waits() {
-                return Attempt::Later("waiting for leases from before the restore or recovery to expire".to_owned());
-            }
-            // As a voter it counts at once, and without it there may be no majority.
-            if !core.answers(&core.metrics(), *node) {
-                return Attempt::Later(format!("broker `{node}` is not responding"));
-            }
-            if !has_caught_up(core, *node) {
-                return Attempt::Later(format!("broker `{node}` has not caught up yet"));
-            }
             change_voters(core, &stored, membership.voter_ids().chain([*node]).collect()).await
+        }
+        Change::Demote(node) => {
+            let rest = BTreeSet::from_iter(membership.voter_ids().filter(|voter| voter != node));
+            if !state.supports(Feature::Demotion) {
+                Attempt::Failed("a demotion requires cluster version 5".to_owned())
+            } else if !is_voter(*node) {
+                Attempt::Done
+            } else if rest.is_empty() {
+                Attempt::Failed("the last voter cannot be demoted".to_owned())
+            } else if !has_majority(core, &rest) {
+                Attempt::Later(NO_MAJORITY.to_owned())
+            } else if *node == core.node {
+                let handed_over = transfer(core, None).await;
+                Attempt::Later(handed_over.map_or_else(|it| it.to_string(), |()| "the broker still leads".to_owned()))
+            } else {
+                change_voters(core, &stored, rest).await
+            }
         }
         Change::Remove(node) => {
             if membership.get_node(node).is_none() {
@@ -214,10 +225,42 @@ async fn attempt(core: &Arc<Core>, state: &State, change: &Change) -> Attempt {
                 change_voters(core, &stored, membership.voter_ids().filter(|voter| voter != node).collect()).await
             } else {
                 let nodes = ChangeMembers::RemoveNodes(BTreeSet::from([*node]));
-                commit(core, nodes).await
+                commit(core, nodes, false).await
             }
         }
         Change::TransferLeader(_) => Attempt::Failed("this is not a membership change".to_owned()),
+    }
+}
+
+/// Changes the voters from `current` to `next`, unless they have changed meanwhile.
+pub(crate) async fn replace_voters(core: &Core, current: &BTreeSet<u64>, next: BTreeSet<u64>) -> Attempt {
+    let one_at_a_time = core.changing.try_lock();
+    let stored = core.metrics().membership_config;
+    if one_at_a_time.is_err() || stored.membership().get_joint_config()[..] != *std::slice::from_ref(current) {
+        return Attempt::Later("another membership change is in progress".to_owned());
+    }
+    if !has_majority(core, &next) {
+        return Attempt::Later(NO_MAJORITY.to_owned());
+    }
+    change_voters(core, &stored, next).await
+}
+
+/// Returns true if most of these brokers answer this leader. New voters count as soon as their entry is appended.
+fn has_majority(core: &Core, voters: &BTreeSet<u64>) -> bool {
+    let metrics = core.metrics();
+    voters.iter().filter(|voter| core.answers(&metrics, **voter)).count() > voters.len() / 2
+}
+
+/// Why a learner cannot vote yet.
+fn why_not_ready(core: &Core, node: u64) -> Option<String> {
+    if core.waits() {
+        // A new leader would not know that it has to wait.
+        Some("waiting for leases from before the restore or recovery to expire".to_owned())
+    } else if !core.answers(&core.metrics(), node) {
+        // As a voter it counts at once, and without it there may be no majority.
+        Some(format!("broker `{node}` is not responding"))
+    } else {
+        (!has_caught_up(core, node)).then(|| format!("broker `{node}` has not caught up yet"))
     }
 }
 
@@ -229,6 +272,10 @@ async fn change_voters(core: &Core, current: &StoredMembership, voters: BTreeSet
     };
     let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: *current.log_id() };
     let current = current.membership();
+    let mut added = voters.iter().filter(|node| current.voter_ids().all(|voter| voter != **node));
+    if let Some(why) = added.find_map(|node| why_not_ready(core, *node)) {
+        return Attempt::Later(why);
+    }
     let nodes = current.nodes().map(|(node, _)| *node);
     let joint = Membership::new_with_defaults(vec![current.voter_ids().collect(), voters], nodes);
     match core.raft.append_membership(joint, Payload::Blank, [still_leads, unchanged]).await {
@@ -237,18 +284,22 @@ async fn change_voters(core: &Core, current: &StoredMembership, voters: BTreeSet
     }
 }
 
-/// Replaces a joint configuration with its new voters.
+/// Replaces a joint configuration with its new voters. Former voters stay as learners, unless all of them were removed.
 async fn leave_joint(core: &Core) -> Attempt {
+    let (state, stored) = (core.published.state(), core.metrics().membership_config);
+    let stays = |node: &u64| state.broker(*node).is_some_and(|row| !row.removed);
+    let keeps_former =
+        matches!(&stored.membership().get_joint_config()[..], [old, new] if old.difference(new).any(stays));
     // Adding no voter completes the pending change.
-    commit(core, ChangeMembers::AddVoterIds(BTreeSet::new())).await
+    commit(core, ChangeMembers::AddVoterIds(BTreeSet::new()), keeps_former).await
 }
 
-/// Writes a change to the log. Former voters do not stay as learners.
-async fn commit(core: &Core, change: ChangeMembers<u64, EmptyNode>) -> Attempt {
+/// Writes a change to the log. With `keeps_former`, former voters stay as learners.
+async fn commit(core: &Core, change: ChangeMembers<u64, EmptyNode>, keeps_former: bool) -> Attempt {
     let Some(still_leads) = established(&core.metrics()) else {
         return Attempt::Later("the leader has committed nothing in its term yet".to_owned());
     };
-    core.raft.change_membership_if(change, false, [still_leads]).await.map_or_else(judge, |_| Attempt::Done)
+    core.raft.change_membership_if(change, keeps_former, [still_leads]).await.map_or_else(judge, |_| Attempt::Done)
 }
 
 /// If this broker has committed an entry in the current term: the condition that it still leads that term.

@@ -2,6 +2,8 @@
 
 use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
 
+/// Votes and leaderships that the autopilot has moved while this broker led.
+pub const AUTOPILOT_CHANGES_TOTAL: &str = "selvedge_cluster_autopilot_changes_total";
 /// Commands that this leader refused because the credential did not belong to their actor.
 pub const CREDENTIALS_REFUSED_TOTAL: &str = "selvedge_cluster_credentials_refused_total";
 /// Commands proposed on this broker, by `outcome` (`done`, `refused`, `unknown`, `busy`, `no_room`, `unavailable`).
@@ -126,7 +128,9 @@ pub fn describe() {
     describe_gauge!(LOG_SINCE_SNAPSHOT_BYTES, Unit::Bytes, "growth of the log since the last snapshot");
     describe_gauge!(TIME_SKEW_SECONDS, Unit::Seconds, "this machine's wall clock minus cluster time");
     describe_gauge!(CLOCK_OFFSET_MS, Unit::Milliseconds, "distance from the median of the voters' wall clocks");
+    describe_counter!(AUTOPILOT_CHANGES_TOTAL, Unit::Count, "promotions, demotions and transfers by the autopilot");
     // Start at 0, so that the first one shows as an increase.
+    metrics::counter!(AUTOPILOT_CHANGES_TOTAL).increment(0);
     metrics::counter!(STATE_DIFFERS_TOTAL).increment(0);
     metrics::counter!(JOURNAL_DIFFERS_TOTAL).increment(0);
     for outcome in ["done", "refused", "unknown", "busy", "unavailable"] {

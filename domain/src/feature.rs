@@ -22,6 +22,10 @@ macro_rules! features {
 }
 
 features! {
+    5 => {
+        /// A voter can become a learner again.
+        Demotion,
+    }
     4 => {
         /// An audit record of a change has the row as it was before.
         AuditedOldValues,

@@ -28,6 +28,7 @@ pub mod mistakes;
 pub mod path;
 pub mod permission;
 pub mod phone;
+pub mod placement;
 pub mod policy;
 pub mod posture;
 pub mod prune;

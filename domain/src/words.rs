@@ -153,6 +153,10 @@ pub fn sentence(record: &Value, names: &Value) -> String {
             let label = if callers.is_empty() { "" } else { "; top callers: " };
             format!("the broker was overloaded and shed {} requests{label}{}", number("/count"), callers.join(", "))
         }
+        "availability.change" if text("/object") == "quorum" => {
+            let change = if text("/status") == "down" { "has no quorum" } else { "has a quorum again" };
+            format!("broker {} {change}", text("/object_name"))
+        }
         "availability.change" if record["reason"].is_string() => {
             let part =
                 |word, path| if text(path).is_empty() { String::new() } else { format!(" {word} {}", text(path)) };

@@ -55,12 +55,16 @@ impl Decision {
             decided_ms: u64,
             #[serde(default)]
             policies: Vec<String>,
+            reason: Option<String>,
         }
         let kind = kind_of(record);
         if !["session.open", "session.denied"].contains(&kind) {
             return None;
         }
         let line: Line = serde_json::from_slice(record.body()).ok()?;
+        if line.reason.as_deref() == Some(crate::Denied::NO_QUORUM) {
+            return None;
+        }
         let transport = if line.transport == "udp" { Transport::Udp } else { Transport::Tcp };
         let endpoint = Endpoint { host: Host::parse(&line.host).ok()?, port: line.port, transport };
         let session = line.session.filter(|_| kind == "session.open");

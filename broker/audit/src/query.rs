@@ -82,7 +82,7 @@ fn has_failed(body: &Value) -> bool {
 
 /// Returns true if this reason for an end or a refusal means that the application was not reached.
 pub(crate) fn is_failure(why: &str) -> bool {
-    FAILURES.iter().any(|code| why == code.as_str())
+    why == crate::Denied::NO_QUORUM || FAILURES.iter().any(|code| why == code.as_str())
 }
 
 /// The result of a search.

@@ -57,6 +57,8 @@ impl Attempt {
     fn of(line: &AuditLine) -> Option<Self> {
         let at_ms = line.time_ms;
         match line.typed()? {
+            // That has a finding of its own, and says nothing about the application or its policy.
+            Record::SessionDenied(denied) if denied.reason == Denied::NO_QUORUM => None,
             Record::SessionDenied(denied) => {
                 let Denied { party, host, port, transport, reason, denial, .. } = *denied;
                 Some(Self { party, host, port, transport, at_ms, reason, denial: Some(denial) })

@@ -26,6 +26,8 @@ const ROLES: usize = 4;
 struct Page {
     frame: Frame,
     rows: Vec<Row>,
+    /// Which losses the cluster survives, and what the autopilot does.
+    placement: String,
     /// Version of the rules, and one that could be put into force.
     version: String,
     revision: u64,
@@ -77,11 +79,14 @@ pub(super) async fn page(State(_): State<Arc<Context>>, visitor: Visitor) -> Res
         }
         None => told.version.to_string(),
     };
+    let tolerance = told.tolerance.as_ref().map(ToString::to_string);
+    let placement = Vec::from_iter(tolerance.into_iter().chain([told.autopilot_summary()]).map(|text| sentence(&text)));
     let page = Page {
         frame: Frame::new(&visitor, "/console/cluster", title, "selvedge cluster status")
             .without(answers.missing)
             .promote(&mut crate::tasks::links(&visitor, &["broker"]))
             .live(),
+        placement: placement.join(". ") + ".",
         revision: told.revision,
         backups: backups.iter().filter_map(|(_, status)| status.summary.as_deref()).map(sentence).collect(),
         version,

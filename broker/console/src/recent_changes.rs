@@ -63,7 +63,8 @@ fn is_notable(record: &AdminChange) -> bool {
         "user.add" | "user.import" | "user.create" | "user.delete" | "user.sign_out" | "revoke" => true,
         "user.end_date" | "user.expire" | "membership.expire" => true,
         "user.disable" | "user.enable" | "device.disable" | "device.enable" => true,
-        "broker.remove" | "broker.drain" | "broker.undrain" | "broker.promote" | "cluster.raise_version" => true,
+        "broker.remove" | "broker.drain" | "broker.undrain" | "broker.promote" | "broker.demote" => true,
+        "cluster.autopilot" | "cluster.raise_version" => true,
         "connector.delete" | "connector.move" | "gateway.delete" | "agent.delete" | "portal.delete" => true,
         _ => false,
     }

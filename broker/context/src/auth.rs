@@ -75,6 +75,11 @@ impl Caller {
         Asker::holder(self.actor.clone(), self.credential.clone())
     }
 
+    /// Returns true for root on this machine, who has no credential that could end.
+    pub fn is_root(&self) -> bool {
+        self.actor.kind == ActorKind::Broker
+    }
+
     /// `token/1-2`, `user/1-42`, `directory/1-7`.
     pub fn label(&self) -> String {
         let kind = match self.actor.kind {
@@ -130,7 +135,8 @@ pub async fn admit(
     let may_be_old = matches!(need, Need::PermissionWhenCutOff(_) | Need::PermissionOrLeadWhenCutOff(_))
         && context.cluster.lease().end_ms() > 0;
     if !may_be_old && !fresh(context).await {
-        let detail = "this broker has lost contact with the cluster and may miss revocations; try another broker";
+        let detail = "this broker has lost contact with the cluster and may miss revocations; try another broker, or \
+                      `sudo selvedge --read stale` on this one if none has a quorum";
         return Err(refused("stale", Problem::unavailable("stale", detail)));
     }
     let Some(known) = look_up(context, &credential).await else {
@@ -205,6 +211,31 @@ pub async fn admit(
         _ => "a directory's SCIM token is required".to_owned(),
     };
     Err(refused("role", Problem::forbidden(needed)))
+}
+
+/// Admits a request on the local socket, if it only reads what every administrator may read.
+pub fn admit_root(context: &BrokerContext, need: Need, source: SocketAddr, method: &Method) -> Result<Caller, Problem> {
+    use Need::{Permission as Needs, PermissionOrLead, PermissionOrLeadWhenCutOff, PermissionWhenCutOff};
+    const READ: Permission = Permission::Read;
+    let is_read = matches!(
+        need,
+        Needs(READ) | PermissionWhenCutOff(READ) | PermissionOrLead(READ) | PermissionOrLeadWhenCutOff(READ)
+    );
+    if !is_read || method != Method::GET {
+        return Err(Problem::forbidden("this is not available as a stale read: it needs a quorum and a credential"));
+    }
+    let id = Id::default();
+    let place = take_place(context, Who::Reserve(id)).map_err(|(_, retry_after_s)| Problem::too_many(retry_after_s))?;
+    Ok(Caller {
+        actor: Actor::BROKER,
+        credential: Credential::new(""),
+        name: "root".to_owned(),
+        id,
+        directory: None,
+        scope: None,
+        source,
+        _place: Arc::new(place),
+    })
 }
 
 /// Applies a caller's limits. **Errors**: the limit that was reached, and the seconds to wait.

@@ -49,7 +49,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Seen {
 
 /// A read in progress.
 pub struct Reading {
-    mode: Mode,
+    mode: &'static str,
     state: Arc<State>,
     age_ms: Option<u64>,
 }
@@ -70,7 +70,13 @@ impl Reading {
             return Err(Problem::malformed("`Selvedge-Position` must have the format `epoch-seq`"));
         }
         let read = context.cluster.read(mode, seen.flatten(), READ_WAIT).await?;
-        Ok(Self { mode, state: read.state, age_ms: read.age_ms })
+        Ok(Self { mode: mode_name(mode), state: read.state, age_ms: read.age_ms })
+    }
+
+    /// Selects this broker's own state, which no quorum may have confirmed for a long time.
+    pub async fn stale(context: &BrokerContext) -> Result<Self, Problem> {
+        let read = context.cluster.read(Mode::Local, None, READ_WAIT).await?;
+        Ok(Self { mode: "stale", state: read.state, age_ms: read.age_ms })
     }
 
     /// The selected state.
@@ -80,7 +86,7 @@ impl Reading {
 
     /// Sets the response headers for mode, position and age.
     pub fn mark(&self, headers: &mut HeaderMap) {
-        headers.insert(READ_HEADER, HeaderValue::from_static(mode_name(self.mode)));
+        headers.insert(READ_HEADER, HeaderValue::from_static(self.mode));
         if let Ok(position) = HeaderValue::from_str(&self.state.position().to_string()) {
             headers.insert(POSITION_HEADER, position);
         }

@@ -164,6 +164,8 @@ pub struct Edge {
     sightings: sightings::Pending,
     strangers: strangers::Counted,
     denials: denials::Recent,
+    /// Refusals for lack of a quorum. They have their own limit, so that they cannot hide a denial.
+    outage_refusals: denials::Recent,
     recorded: inputs::Recorded,
     /// Principal and segment of sessions that have left the indexes, and whose end is not recorded yet.
     closing: selvedge_proto::places::Places<(Principal, Id)>,
@@ -246,6 +248,7 @@ impl Edge {
             sightings: sightings::Pending::default(),
             strangers: strangers::Counted::default(),
             denials: denials::Recent::default(),
+            outage_refusals: denials::Recent::default(),
             closing: Default::default(),
             recorded: inputs::Recorded::default(),
             brokers: watch::Sender::new(None),

@@ -90,7 +90,12 @@ impl Pings {
             self.one_way = (self.one_way + 1) % (ONE_WAY_MAX + 1);
             if self.one_way > 0 {
                 (self.sent, self.rest) = (now, rest);
-                return Some(Ping { nonce: 0, rest_ms: rest.as_millis() as u32, rtt_us: self.rtt.as_micros() as u32 });
+                return Some(Ping {
+                    nonce: 0,
+                    rest_ms: rest.as_millis() as u32,
+                    rtt_us: self.rtt.as_micros() as u32,
+                    no_lease: false,
+                });
             }
         }
         if now.duration_since(*self.unanswered_since.get_or_insert(now)) > PONG_TIMEOUT + rest / 2 {
@@ -98,7 +103,12 @@ impl Pings {
         }
         (self.nonce, self.sent) = (self.nonce + 1, now);
         self.rest = self.first_part.take().map_or(rest, |part| rest.mul_f64(part));
-        Some(Ping { nonce: self.nonce, rest_ms: rest.as_millis() as u32, rtt_us: self.rtt.as_micros() as u32 })
+        Some(Ping {
+            nonce: self.nonce,
+            rest_ms: rest.as_millis() as u32,
+            rtt_us: self.rtt.as_micros() as u32,
+            no_lease: false,
+        })
     }
 
     /// The round-trip time, if a pong answers the last ping.

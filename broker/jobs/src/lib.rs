@@ -41,6 +41,8 @@ pub struct JobsContext {
     pub release_status: releases::own_update::ReleaseStatus,
     notifier: notify::Notifier,
     shed: Mutex<overload::Summary>,
+    /// True while this broker has been without a lease for more than a moment.
+    outage: tokio::sync::watch::Sender<bool>,
     workers: Arc<Workers>,
 }
 
@@ -78,6 +80,7 @@ impl JobsContext {
             release_status: Default::default(),
             notifier: notify::Notifier::default(),
             shed: Mutex::default(),
+            outage: Default::default(),
             workers: Workers::watch(),
         })
     }

@@ -98,6 +98,8 @@ fn table(
     let state = (context.identity.clone(), stop.clone());
     let sign_ins = Job::restarting("sign-in-revalidation", state, move |(it, stop)| login::recheck(it, interval, stop));
     let rollout_backup = Job::restarting("rollout-backup", jobs(), updates::back_up_on_request);
+    let state = (jobs(), context.exporter.clone());
+    let outages = Job::restarting("outage-records", state, |(jobs, exporter)| alerts::record_outages(jobs, exporter));
 
     let state = (context.audit.clone(), stop.clone());
     let backlog = Job::restarting("audit-backlog", state, |(log, stop)| log.catch_up(stop));
@@ -126,6 +128,8 @@ fn table(
         (&[], Job::restarting("lost-brokers", context.exporter.clone(), Exporter::run_for_others)),
         (&[], Job::restarting("availability-metric", jobs(), alerts::measure_availability)),
         (&[], Job::restarting("ejections", jobs(), alerts::record_ejections)),
+        (&[], outages),
+        (&[], Job::restarting("autopilot-records", jobs(), alerts::record_autopilot)),
         (&[], Job::restarting("ca-expiry", jobs(), ca::measure_expiry)),
         (&[Issuer, Lease], Job::restarting("ca-rotation", jobs(), ca::drive)),
         (&[Leader, Lease], Job::restarting("rollouts", jobs(), updates::drive)),

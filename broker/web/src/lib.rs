@@ -52,6 +52,7 @@ pub use server::listener::{
 pub use server::router::{
     ADMIN_BODY_BYTES_MAX, Console, ENROL_BODY_BYTES_MAX, LivePages, REQUEST_TIMEOUT, SCIM_BODY_BYTES_MAX, admin_api,
 };
+pub use server::stale::serve_stale_reads;
 
 /// A route whose handlers get the web listener's [`Context`].
 pub type Route = selvedge_broker_context::route::Route<Context>;

@@ -151,6 +151,12 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
 
 /// Creates an API client for the selected cluster.
 pub fn client(global: &Global) -> anyhow::Result<Client> {
+    if global.read == Some(crate::api::Read::Stale) {
+        #[cfg(feature = "broker")]
+        return cluster::rescue::stale_client(global);
+        #[cfg(not(feature = "broker"))]
+        anyhow::bail!("`--read stale` works only on a broker");
+    }
     Ok(Client::new(&global.context()?, global.read)?)
 }
 

@@ -90,7 +90,8 @@ impl Home {
     ) -> Self {
         let (status, needs_login) = (overview.status.as_ref(), overview.needs_login());
         let is_attached = status.is_some_and(|status| !is_offline(status));
-        let heading = match (needs_login, is_attached) {
+        let outage = status.and_then(|status| status.outage_notice()).map(str::to_owned);
+        let heading = match (needs_login, is_attached && outage.is_none()) {
             (true, _) if overview.may_sign_in => "Sign in",
             (false, true) => "Connected",
             _ => "Not connected",
@@ -108,7 +109,7 @@ impl Home {
             .and_then(|listed| listed.as_ref().err())
             .map(|error| format!("cannot list your applications: {error}"));
         let is_unlisted = unlisted.is_some();
-        let problems = [overview.failure.clone(), detached, of_machine, proxy.problem.clone(), unlisted];
+        let problems = [overview.failure.clone(), detached, outage, of_machine, proxy.problem.clone(), unlisted];
         let applications = applications.and_then(Result::ok);
         let refusals = overview.refusals.iter().filter(|_| !needs_login).map(|refusal| Refused {
             target: refusal.target.clone(),

@@ -1,5 +1,6 @@
 //! The cluster on one thread in virtual time, with its network and storage engines in memory.
 
+mod autopilot;
 mod brokers;
 #[path = "../common/mod.rs"]
 mod common;

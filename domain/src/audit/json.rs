@@ -37,6 +37,8 @@ pub fn row(event: &Event) -> Value {
             "lease_ms": r.lease_ms, "hold_ms": r.hold_ms, "policy_revision": r.policy_revision, "knock_secret": HIDDEN,
             "rolled_back_ms": (r.rolled_back_ms != 0).then_some(r.rolled_back_ms),
             "held_before_epoch": r.held_before_epoch, "journal_keep_ms": r.journal_keep_ms(), "limits": limits(r),
+            "autopilot_voters": r.autopilot.as_ref().map(|it| it.voters),
+            "leader_region": r.autopilot.as_ref().map(|it| &it.leader_region),
         }),
         Event::BrokerPut(r) => json!({
             "node": r.node.to_string(), "name": r.name, "region": r.region, "host": r.host, "edge": r.edge,

@@ -294,6 +294,9 @@ pub enum Body {
     /// Records the settings of a directory's sync, confirms its held changes, or stops expecting it.
     #[prost(message, tag = "185")]
     ChangeSync(ChangeSync),
+    /// Turns the autopilot on or off, or changes its settings.
+    #[prost(message, tag = "200")]
+    SetAutopilot(SetAutopilot),
     /// Renames an administrator token.
     #[cfg(feature = "next")]
     #[prost(message, tag = "1000")]
@@ -321,6 +324,7 @@ impl Body {
         match self {
             #[cfg(feature = "next")]
             Self::RenameToken(_) => 6,
+            Self::SetAutopilot(_) => 5,
             Self::Apply(apply)
                 if apply.puts.iter().flat_map(|put| &put.object).any(crate::spec::Object::needs_version_5) =>
             {

@@ -110,6 +110,17 @@ pub struct PutSettings {
     pub hold_ms: u64,
 }
 
+/// See [`Body::SetAutopilot`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct SetAutopilot {
+    /// The wanted number of voters; 0 turns it off.
+    #[prost(uint32, tag = "1")]
+    pub voters: u32,
+    /// The region that should lead; empty for any.
+    #[prost(string, tag = "2")]
+    pub leader_region: String,
+}
+
 /// See [`Body::SetLimit`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct SetLimit {

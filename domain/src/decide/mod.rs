@@ -547,6 +547,7 @@ fn dispatch(draft: &mut Draft, body: &Body) -> Result<(), Rejected> {
         Body::CompactJournal(compact) => cluster::compact_journal(draft, compact.upto_seq),
         Body::KeepJournal(keep) => cluster::keep_journal(draft, keep.keep_ms),
         Body::SetLimit(set) => cluster::set_limit(draft, set),
+        Body::SetAutopilot(set) => cluster::set_autopilot(draft, set),
         Body::RecoverOwner(recover) => cluster::recover_owner(draft, &recover.secret_sha256),
         Body::RecoverFromTheft(recovery) => theft::recover(draft, recovery),
         Body::RewindTime(back) => rewind::rewind(draft, back),

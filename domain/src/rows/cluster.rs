@@ -53,6 +53,23 @@ pub struct Cluster {
     /// The position at which the rules went from version 1 straight to 4 or later. Earlier sign-ins have no rows.
     #[prost(message, optional, tag = "20")]
     pub version_1_until: Option<Id>,
+    /// `None` until the autopilot is first turned on. Since version 5.
+    #[prost(message, optional, tag = "22")]
+    pub autopilot: Option<Autopilot>,
+}
+
+/// The settings of the autopilot, which chooses the voters among the brokers with the role `voter`.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Autopilot {
+    /// The wanted number of voters; 0 if it is off.
+    #[prost(uint32, tag = "1")]
+    pub voters: u32,
+    /// The region that should lead; empty for any.
+    #[prost(string, tag = "2")]
+    pub leader_region: String,
+    /// While it is off: the node IDs of the brokers that it has placed. Their next start must not claim a vote.
+    #[prost(uint64, repeated, tag = "3")]
+    pub placed: Vec<u64>,
 }
 
 impl Cluster {
@@ -69,6 +86,23 @@ impl Cluster {
     /// The current value of a limit.
     pub fn limit(&self, limit: Limit) -> u64 {
         self.limits.get(&(limit as u32)).copied().unwrap_or(limit.default_value())
+    }
+}
+
+impl crate::State {
+    /// The autopilot's settings, if it is on.
+    pub fn autopilot(&self) -> Option<Autopilot> {
+        self.cluster()?.autopilot.filter(|it| it.voters > 0)
+    }
+
+    /// Returns true if a broker with the role `voter` takes a vote by itself when it starts next to this many voters.
+    pub fn may_claim_vote(&self, node: u64, voters: usize) -> bool {
+        match self.cluster().and_then(|it| it.autopilot) {
+            None => true,
+            Some(Autopilot { voters: 0, placed, .. }) => !placed.contains(&node),
+            // Installers take a ready broker for a voter, and go on to restart the next one.
+            Some(autopilot) => voters < autopilot.voters as usize,
+        }
     }
 }
 

@@ -12,13 +12,13 @@ use serde_json::{Value, json};
 use crate::web_server::WebServer;
 
 /// A receiver that keeps every record.
-struct Lake {
+pub(crate) struct Lake {
     _server: WebServer,
     records: Arc<Mutex<Vec<Value>>>,
 }
 
 impl Lake {
-    fn add(deployment: &Deployment) -> Self {
+    pub(crate) fn add(deployment: &Deployment) -> Self {
         let records = Arc::<Mutex<Vec<Value>>>::default();
         let kept = records.clone();
         let server = WebServer::start(move |request| {
@@ -32,12 +32,12 @@ impl Lake {
     }
 
     /// The records of a kind that contain a text.
-    fn all(&self, kind: &str, text: &str) -> Vec<Value> {
+    pub(crate) fn all(&self, kind: &str, text: &str) -> Vec<Value> {
         let records = self.records.lock().expect("not poisoned");
         records.iter().filter(|record| record["kind"] == kind && record.to_string().contains(text)).cloned().collect()
     }
 
-    fn first(&self, kind: &str, text: &str) -> Value {
+    pub(crate) fn first(&self, kind: &str, text: &str) -> Value {
         wait_for(&format!("a record {kind} with {text}"), || self.all(kind, text).into_iter().next())
     }
 }

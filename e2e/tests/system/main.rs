@@ -58,6 +58,7 @@ mod programs;
 mod provider;
 mod provider_logout;
 mod proxies;
+mod quorum;
 mod readmission;
 mod receivers;
 mod released;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use selvedge_domain::limits::Limit;
+use selvedge_domain::placement::Tolerance;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -58,6 +59,35 @@ pub struct ClusterView {
     pub lease_open: bool,
     /// All brokers, including removed ones.
     pub brokers: Vec<BrokerView>,
+    /// The losses that the cluster survives now, as far as this broker knows.
+    #[serde(default)]
+    pub tolerance: Option<Tolerance>,
+    /// The autopilot's settings; null if it is off.
+    #[serde(default)]
+    pub autopilot: Option<AutopilotSettings>,
+}
+
+impl ClusterView {
+    /// What the autopilot does, as a sentence.
+    pub fn autopilot_summary(&self) -> String {
+        let Some(AutopilotSettings { voters, leader_region }) = &self.autopilot else {
+            return "the autopilot is off".to_owned();
+        };
+        let leader =
+            leader_region.as_ref().map(|it| format!(", and the leader in the region `{it}`")).unwrap_or_default();
+        format!("the autopilot keeps {voters} voters{leader}")
+    }
+}
+
+/// The settings of the autopilot, which chooses the voters among the brokers with the role `voter`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AutopilotSettings {
+    /// Number of voters: 3, 5 or 7; 0 turns the autopilot off.
+    pub voters: u32,
+    /// Region that gets the leadership back.
+    #[serde(default)]
+    pub leader_region: Option<String>,
 }
 
 /// A broker.

@@ -120,6 +120,7 @@ kinds! {
     TotalsFailing = "totals_failing", Broker, Visible;
     UpdateFailed = "update_failed", Cluster, Visible;
     UpdateStalled = "update_stalled", Cluster, Visible;
+    VotersMisplaced = "voters_misplaced", Cluster, Visible;
 }
 
 /// The part of a deployment that a kind of finding is about.

@@ -672,9 +672,9 @@ pub struct ShedCaller {
 /// Something went down, or its outage ended. The leader records outages, and each broker its ejections.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AvailabilityChange {
-    /// `connector`, `connector_group`, `gateway`, `portal`, `agent`, `broker` or `application`.
+    /// `connector`, `connector_group`, `gateway`, `portal`, `agent`, `broker`, `application` or [`Self::QUORUM`].
     pub object: String,
-    /// Its ID; for a broker, the node ID.
+    /// Its ID; for a broker or its quorum, the node ID.
     pub object_id: String,
     /// Its name when it went down.
     pub object_name: String,
@@ -682,7 +682,7 @@ pub struct AvailabilityChange {
     pub status: String,
     /// When the outage was first noticed: cluster time in milliseconds.
     pub since_ms: Option<u64>,
-    /// Why it was ejected.
+    /// Why it was ejected, or has no quorum.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// The host, if an ejection concerns one target.
@@ -694,6 +694,16 @@ pub struct AvailabilityChange {
     /// The address, if it concerns one instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub destination: Option<String>,
+}
+
+impl AvailabilityChange {
+    /// The object of the records in which a broker reports the loss and return of its own quorum.
+    pub const QUORUM: &str = "quorum";
+}
+
+impl Denied {
+    /// The reason when the broker has no lease, and so has decided nothing.
+    pub const NO_QUORUM: &str = "no_quorum";
 }
 
 /// Records that a log receiver will never get.

@@ -78,6 +78,12 @@ impl Status {
         Some(Zones { zones: zones?, names, pass, wildcards, networks, search })
     }
 
+    /// What to tell the user if none of the attached brokers has a quorum.
+    pub fn outage_notice(&self) -> Option<&'static str> {
+        let is_outage = !self.brokers.is_empty() && self.brokers.iter().all(|broker| broker.no_quorum);
+        is_outage.then_some("the brokers have no quorum, so sessions are paused or refused: tell your administrator")
+    }
+
     /// What to tell the user if brokers have recently refused sessions for load.
     pub(crate) fn overload_notice(&self) -> Option<String> {
         let advice = "tell your administrator if it keeps happening";
@@ -180,7 +186,11 @@ impl fmt::Display for Status {
         }
         for broker in &self.brokers {
             let rtt_ms = broker.rtt_us as f64 / 1_000.0;
-            let state = if broker.usable { "connected" } else { "draining" };
+            let state = match (broker.no_quorum, broker.usable) {
+                (true, _) => "no quorum",
+                (false, true) => "connected",
+                (false, false) => "draining",
+            };
             let way = if broker.way.is_empty() { String::new() } else { format!(", {}", broker.way) };
             writeln!(
                 f,
@@ -191,6 +201,9 @@ impl fmt::Display for Status {
         if self.brokers.is_empty() {
             let reason = self.last_error.as_deref().unwrap_or("not connected yet");
             writeln!(f, "broker       none: {reason}")?;
+        }
+        if let Some(notice) = self.outage_notice() {
+            writeln!(f, "outage       {notice}")?;
         }
         if let Some(notice) = self.overload_notice() {
             writeln!(f, "load         {notice}")?;

@@ -189,6 +189,7 @@ fn internal_reason(record: &Value) -> &'static str {
         (_, "reauthenticate") => "BRK_MT_SETUP_FAIL_SAML_EXPIRED",
         (_, "principal_inactive") => "BRK_MT_SETUP_FAIL_SCIM_INACTIVE",
         (_, "unavailable") => "NO_CONNECTOR_AVAILABLE",
+        (_, crate::Denied::NO_QUORUM) => "BRK_MT_TERMINATED_BRK_SWITCHED",
         ("session.denied", _) | (_, "revoked" | "policy_changed") => "BRK_MT_SETUP_FAIL_REJECTED_BY_POLICY",
         (_, "") => "",
         (_, "ended" | "closed_by_admin" | "cut") => "BRK_MT_TERMINATED",

@@ -239,7 +239,7 @@ fn access(kind: &str, reason: &str) -> (Code<'static>, Code<'static>, Control) {
             (RESET, FAILURE, REVOKED)
         }
         ("session.close", _) => (RESET, FAILURE, ALLOWED),
-        ("session.denied", "unavailable") => (FAIL, FAILURE, ERROR),
+        ("session.denied", "unavailable" | crate::Denied::NO_QUORUM) => (FAIL, FAILURE, ERROR),
         (
             "session.denied",
             "application_disabled" | "not_for_phones" | "no_permit" | "forbidden" | "reauthenticate",

@@ -13,6 +13,7 @@ mod http;
 mod https;
 pub(crate) mod kafka;
 mod orphans;
+mod outage;
 mod rejected;
 mod resend;
 mod s3;
@@ -134,6 +135,8 @@ pub struct Exporter {
     orphans: Option<Orphans>,
     /// Gaps already reported: receiver, stream and first missing record.
     told: Mutex<BTreeSet<(Id, StreamId, u64)>>,
+    /// The record of the current loss of the quorum.
+    outage: Mutex<Option<Arc<selvedge_storage::audit::Record>>>,
 }
 
 impl Exporter {
@@ -162,6 +165,7 @@ impl Exporter {
             host,
             deliveries: Deliveries::default(),
             told: Mutex::default(),
+            outage: Mutex::default(),
         })
     }
 
@@ -227,8 +231,10 @@ impl Exporter {
     async fn deliver(self: Arc<Self>, receiver: Receiver, stop: CancellationToken) {
         let work = async {
             let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
+            let mut sent_outage = None;
             loop {
                 if !self.cluster.lease().open() {
+                    Box::pin(self.send_outage(&receiver, &mut sent_outage)).await;
                     tokio::time::sleep(RETRY_MIN).await;
                     continue;
                 }

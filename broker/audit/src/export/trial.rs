@@ -10,7 +10,7 @@ use crate::encode::{Entry, Message};
 use crate::journal::samples;
 
 /// How long the receiver may take to acknowledge.
-const TRIAL_TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const TRIAL_TIMEOUT: Duration = Duration::from_secs(20);
 const ASK_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Exporter {
@@ -20,22 +20,24 @@ impl Exporter {
         let messages = self.samples(receiver).map_err(|error| error.text())?;
         let kinds = messages.iter().map(|message| message.kind.clone()).collect();
         let deadline = Instant::now() + TRIAL_TIMEOUT;
-        let work = async {
-            let mut connected = self.connect(receiver).await?;
-            connected.send(&messages).await?;
-            while connected.acknowledged().await? == 0 {
-                tokio::select! {
-                    () = sleep(ASK_INTERVAL) => {}
-                    error = connected.closed() => return Err(error),
-                }
-            }
-            Ok(())
-        };
-        match timeout(TRIAL_TIMEOUT, work).await {
+        match timeout(TRIAL_TIMEOUT, self.send_apart(receiver, &messages)).await {
             Ok(Ok(())) => self.check_delivery(receiver, deadline).await.map(|()| kinds),
             Ok(Err(error)) => Err(error.text()),
             Err(_) => Err(format!("no acknowledgement within {} s", TRIAL_TIMEOUT.as_secs())),
         }
+    }
+
+    /// Sends messages over a connection of their own, and waits until they are acknowledged.
+    pub(super) async fn send_apart(&self, receiver: &Receiver, messages: &[Message]) -> Result<(), Error> {
+        let mut connected = self.connect(receiver).await?;
+        connected.send(messages).await?;
+        while connected.acknowledged().await? == 0 {
+            tokio::select! {
+                () = sleep(ASK_INTERVAL) => {}
+                error = connected.closed() => return Err(error),
+            }
+        }
+        Ok(())
     }
 
     /// Sends current samples singly, of one kind or of all, and returns the kind of the first that the receiver accepts.

@@ -47,6 +47,11 @@ pub struct Appended {
 }
 
 impl Appended {
+    /// Its sequence number in this boot's stream.
+    pub(crate) fn seq(&self) -> u64 {
+        self.ticket.seq
+    }
+
     /// Waits until this record and all earlier ones are on disk.
     pub async fn durable(self) -> Result<(), Error> {
         self.ticket.durable().await.map_err(|error| self.log.refuse(error))

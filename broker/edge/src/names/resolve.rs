@@ -48,7 +48,13 @@ pub(crate) async fn resolve(edge: Arc<Edge>, end: Arc<End>, ask: Resolve) {
     await_report(&edge, &end, Host::parse(&host).ok().filter(|_| is_within)).await;
     let mut answer = ResolveAnswer { request: ask.request, busy: !is_within, ..ResolveAnswer::default() };
     let mut found = caller.as_ref().and_then(|caller| Some((address(&edge, caller, &host, ask.wants_number)?, caller)));
-    answer.busy |= found.is_none() && needs_lease(&edge, caller.as_ref(), Host::parse(&host));
+    if let (None, Some(asker)) = (&found, &caller)
+        && needs_lease(&edge, Some(asker), Host::parse(&host))
+    {
+        // Without an address, the program opens no session that could be recorded instead.
+        edge.record_no_quorum(asker, &Open { host: host.clone(), ..Open::default() });
+        answer.busy = true;
+    }
     let mut pending = None;
     // A name that has a number has existed, and a connection to it finds out more.
     if let (Some(((.., groups), _)), Ok(host), 0) = (&found, Host::parse(&host), ask.number) {

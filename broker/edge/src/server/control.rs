@@ -370,7 +370,7 @@ async fn run(
                 let rest = if can_rest && !rest.is_zero() && silence::may_rest(edge, end) { rest } else { Duration::ZERO };
                 let Some(ping) = pings.ping(Instant::now(), rest) else { return end.close("silent") };
                 ping_due.as_mut().reset(pings.due().into());
-                end.send(Out::Ping(ping));
+                end.send(Out::Ping(Ping { no_lease: !edge.ground.lease_open(), ..ping }));
                 if ping.nonce == 0 {
                     *end.rests_until.lock() = pings.due();
                     silent.as_mut().reset(end.silent_at().into());

@@ -114,7 +114,7 @@ fn destination(edge: &Edge, ask: &Egress) -> String {
 }
 
 async fn decide(edge: &Edge, end: &End, ask: &Egress, denial: Denial<'_>) -> Result<(Way, Option<Leaving>), Refused> {
-    opens::takes_sessions(edge)?;
+    opens::takes_sessions(edge).inspect_err(|_| denial.record_no_quorum())?;
     let Judged { entered, state, verdict, segment } = opens::judge(&denial, trace::accept(""), None).await?;
     let session = entered.session.clone();
     match (&session.endpoint, ask.check()) {

@@ -32,7 +32,7 @@ use crate::registry::leg::Leg;
 use crate::registry::sessions::{DeniedAddress, Entered, Session};
 use crate::told::Refused;
 use crate::verdict::approval;
-use crate::verdict::denials::Turn;
+use crate::verdict::denials::{Recent, Turn};
 use crate::verdict::first_report::await_report;
 use crate::verdict::judge::{Refusal, Unapproved, how_to_log_in};
 use crate::verdict::lacking::Lacking;
@@ -82,6 +82,10 @@ pub(crate) fn open(edge: &Arc<Edge>, end: &Arc<End>, mut open: Open) {
         let permit = match in_flight.enter(&edge, &end).await {
             Ok(permit) => permit,
             Err(refused) => {
+                // A paused session asks again and again, and has a record of its own if it ends.
+                if let (Ok(caller), None) = (&caller, &open.resume) {
+                    edge.record_no_quorum(caller, &open);
+                }
                 // This refusal may be the first of an overload.
                 let withheld =
                     withheld.or_else(|| admission::withhold_ticket(&edge, &end, &open)).filter(|_| refused.overloaded);
@@ -342,6 +346,11 @@ impl<'a> Denial<'a> {
         Ok(Self { edge, caller, open, trace: trace::trace_id(traceparent), id, begun })
     }
 
+    /// See [`Edge::record_no_quorum`].
+    pub(crate) fn record_no_quorum(&self) {
+        self.edge.record_no_quorum(self.caller, self.open);
+    }
+
     /// Refuses what policy allows.
     pub(crate) async fn for_reason(&self, state: &State, reason: &str, detail: String, verdict: &Verdict) -> Refused {
         let record = Denied { detail, policies: Vec::new(), ..self.record(state, reason, Some(verdict)) };
@@ -438,19 +447,23 @@ impl<'a> Denial<'a> {
         format!("{:032x}", self.id)
     }
 
-    async fn answer(&self, record: Denied, code: SessionCode) -> Refused {
-        tracing::debug!(host = record.host, port = record.port, reason = record.reason, "session refused");
-        let mut denial = self.name();
+    /// Whether the refusal gets a record of its own, or is one of many by the same caller.
+    fn turn(&self, recent: &Recent, record: &Denied) -> Turn {
         let begin = || Denials {
-            denial: denial.clone(),
+            denial: self.name(),
             party: record.party.clone(),
             count: 0,
             since_ms: self.edge.ground.now_ms(),
             targets: Vec::new(),
         };
         let target = format!("{}:{}", record.host, record.port);
-        let turn = self.edge.denials.take(self.caller.counted_as(), &target, self.begun, begin);
-        let recorded = match turn {
+        recent.take(self.caller.counted_as(), &target, self.begun, begin)
+    }
+
+    async fn answer(&self, record: Denied, code: SessionCode) -> Refused {
+        tracing::debug!(host = record.host, port = record.port, reason = record.reason, "session refused");
+        let mut denial = self.name();
+        let recorded = match self.turn(&self.edge.denials, &record) {
             Turn::Own => self.edge.audit.append_durable(&Record::SessionDenied(Box::new(record))).await,
             Turn::First(more) => self.edge.audit.append_durable(&Record::SessionDenials(more)).await,
             Turn::Counted(shared) => {
@@ -523,6 +536,25 @@ impl Edge {
         } else {
             tickets.mint_up_to(end.key, window)
         });
+    }
+
+    /// Records a refused request if the reason is that this broker has no lease. Nothing waits for the disk: the caller
+    /// should try another broker at once.
+    pub(crate) fn record_no_quorum(&self, caller: &Caller, open: &Open) {
+        if self.ground.lease_open() {
+            return;
+        }
+        let Ok(denial) = Denial::new(self, caller, open, &trace::accept(&open.traceparent), Instant::now()) else {
+            return;
+        };
+        let state = self.ground.state();
+        let matched = endpoint_of(open)
+            .and_then(|it| Some(self.decider.indexes(&state).segments.matched(&it).first()?.name.clone()));
+        let record =
+            Denied { segment_name: matched.unwrap_or_default(), ..denial.record(&state, Denied::NO_QUORUM, None) };
+        if denial.turn(&self.outage_refusals, &record) == Turn::Own {
+            self.audit.note(&Record::SessionDenied(Box::new(record)));
+        }
     }
 
     /// Records that a caller asked for a name that no segment has, unless that happens all the time.

@@ -78,6 +78,8 @@ pub(crate) async fn report(edge: Arc<Edge>) {
     let mut tick = tokio::time::interval(INTERVAL / 6);
     loop {
         tick.tick().await;
+        // A shared record has no reason, and would count as denials by policy.
+        edge.outage_refusals.over(Instant::now());
         for more in edge.denials.over(Instant::now()) {
             edge.audit.note(&Record::SessionDenials(Box::new(more)));
         }

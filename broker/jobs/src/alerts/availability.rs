@@ -65,6 +65,7 @@ fn observation(Outages { down, unchecked }: Outages) -> Observation {
     Observation {
         found: down.iter().map(Alert::of_outage).collect(),
         masked: unchecked.iter().map(|outage| Alert::of_outage(outage).key()).collect(),
+        is_confirmed: false,
     }
 }
 

@@ -64,7 +64,11 @@ fn combine(context: &JobsContext, answers: Vec<(u64, Option<Vec<Finding>>)>) -> 
     let reported = state.rows::<OpenAlert>().filter(|row| row.channel.is_some());
     let key = |row: OpenAlert| (row.kind, row.subject);
     if let Some(finding) = health::rolled_back(&state) {
-        return Observation { found: vec![Alert::new(finding, None)], masked: reported.map(key).collect() };
+        return Observation {
+            found: vec![Alert::new(finding, None)],
+            masked: reported.map(key).collect(),
+            is_confirmed: false,
+        };
     }
     let (findings, _notes) = health::of_cluster(context, &state, &context.cluster.status());
     let mut found = Vec::from_iter(findings.into_iter().map(|finding| Alert::new(finding, None)));
@@ -77,5 +81,5 @@ fn combine(context: &JobsContext, answers: Vec<(u64, Option<Vec<Finding>>)>) -> 
     }
     let mut masked = Outages::find(context, &state).masked_findings();
     masked.extend(reported.filter(|row| silent.contains(&row.observer)).map(key));
-    Observation { found, masked }
+    Observation { found, masked, is_confirmed: false }
 }

@@ -13,6 +13,7 @@ mod digest;
 mod ejections;
 mod ledger;
 mod notifier;
+mod quorum;
 mod tracker;
 
 use std::path::{Path, PathBuf};
@@ -29,6 +30,7 @@ use crate::{JobsContext, notify};
 pub use availability::{measure_availability, record_availability};
 pub use ejections::record_ejections;
 use notifier::Notifier;
+pub use quorum::{record_autopilot, record_outages};
 use tracker::Observation;
 
 const CHECKS_PER_MINUTE: u32 = 4;
@@ -43,8 +45,12 @@ pub async fn watch(context: Arc<JobsContext>, node_dir: PathBuf, is_test: bool) 
     let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut watcher = None;
+    let mut outage = context.outage.subscribe();
     loop {
-        ticks.tick().await;
+        tokio::select! {
+            _ = ticks.tick() => {}
+            _ = outage.changed() => {}
+        }
         jobs::next_round_in(interval);
         if context.cluster.state().count(Table::Channel) == 0 {
             watcher = None;
@@ -73,8 +79,11 @@ impl Watcher {
     async fn check(&mut self, context: &Arc<JobsContext>, timeout: Duration) -> Result<(), JoinError> {
         self.checks_until_heartbeat = self.checks_until_heartbeat.saturating_sub(1);
         // Also brings the ledgers up to date, and keeps a deposed leader from sending.
-        let has_quorum = context.cluster.linearizable(timeout).await.is_ok();
-        self.quorum.observe(context, if has_quorum { Observation::default() } else { check::lost_quorum(context) });
+        let is_outage = *context.outage.borrow();
+        let has_quorum = !is_outage && context.cluster.linearizable(timeout).await.is_ok();
+        let observation = if has_quorum { Observation::default() } else { check::lost_quorum(context) };
+        // Users are refused already, so there is nothing left to confirm.
+        self.quorum.observe(context, Observation { is_confirmed: is_outage, ..observation });
         if !context.cluster.leads() {
             self.health = None;
         } else if has_quorum {

@@ -64,6 +64,8 @@ pub(super) struct Observation {
     pub(super) found: Vec<Alert>,
     /// Problems that another failure would hide, so that their absence is no recovery.
     pub(super) masked: BTreeSet<Key>,
+    /// What is found needs no further checks.
+    pub(super) is_confirmed: bool,
 }
 
 /// Something that a destination has to be told.
@@ -106,7 +108,7 @@ impl Tracker {
     }
 
     /// Adds a check. `now_ms` dates the problems whose start is unknown.
-    pub(super) fn observe(&mut self, Observation { found, masked }: Observation, now_ms: u64) {
+    pub(super) fn observe(&mut self, Observation { found, masked, is_confirmed }: Observation, now_ms: u64) {
         self.checks = self.checks.saturating_add(1);
         self.histories.values_mut().for_each(|history| history.absent_checks += 1);
         for key in masked {
@@ -119,6 +121,9 @@ impl Tracker {
             alert.problem.since_ms = earlier_ms.or(alert.problem.since_ms).or(Some(now_ms));
             history.alert = Some(alert);
             history.found_checks = history.found_checks.saturating_add(1);
+            if is_confirmed {
+                history.found_checks = history.found_checks.max(self.thresholds.raise_checks);
+            }
             history.absent_checks = 0;
             history.is_over = false;
         }
@@ -175,7 +180,7 @@ mod tests {
 
     const THRESHOLDS: Thresholds = Thresholds { raise_checks: 3, resolve_checks: 2, resolve_checks_max: 8 };
 
-    /// Each character is a check: `x` finds the problem, `X` too while the destination is down, `?` masks it, and `.`
+    /// Each character is a check: `x` finds the problem, `X` too while the destination is down, `c` confirms it, `?` masks it, and `.`
     /// does not find it; `|` is a new leader. Returns `!` where the problem is reported, and `+` for its recovery.
     fn sent(checks: &str) -> String {
         let mut tracker = Tracker::new(THRESHOLDS);
@@ -186,6 +191,7 @@ mod tests {
             let none = Observation::default();
             match check {
                 'x' | 'X' => tracker.observe(Observation { found: vec![alert.clone(), alert], ..none }, now_ms),
+                'c' => tracker.observe(Observation { found: vec![alert], is_confirmed: true, ..none }, now_ms),
                 '?' => tracker.observe(Observation { masked: [alert.key()].into(), ..none }, now_ms),
                 '|' => tracker = Tracker::new(THRESHOLDS),
                 _ => tracker.observe(none, now_ms),
@@ -202,6 +208,7 @@ mod tests {
     fn a_lasting_problem_and_its_recovery_are_reported_once_and_a_brief_one_never() {
         assert_eq!(sent("xxxxx...."), "__!___+__");
         assert_eq!(sent("xx..xx.."), "________");
+        assert_eq!(sent("ccc.."), "!___+", "unless it is confirmed");
     }
 
     #[test]

@@ -16,6 +16,7 @@ mod network;
 mod outages;
 mod own;
 pub mod phones;
+pub mod placement;
 pub mod readmissions;
 mod routing;
 mod slow;
@@ -106,8 +107,9 @@ pub(crate) fn rolled_back(state: &Applied) -> Option<Finding> {
 
 fn cut_off(context: &JobsContext, broker: &str) -> Option<Finding> {
     (!context.cluster.lease().open()).then(|| {
-        let message = format!("broker `{broker}` has lost contact with the cluster and admits no sessions");
-        let next = "check its network and the other brokers";
+        let why = placement::why_no_lease(&context.cluster.state(), &context.cluster.status());
+        let message = format!("broker `{broker}` has lost contact with the cluster and admits no sessions: {why}");
+        let next = "check its network and the other brokers (SE0414)";
         Finding::new(FindingKind::BrokerCutOff, Subject::Broker(broker), message, next)
     })
 }
@@ -141,6 +143,9 @@ pub(crate) fn of_cluster(context: &JobsContext, state: &Applied, status: &Status
     let (of_networks, mut notes) = network::examine(context, state);
     findings.extend(of_networks);
     notes.extend(no_writer(state));
+    let (misplaced, tolerance) = placement::examine(state, status);
+    findings.extend(misplaced);
+    notes.extend(tolerance);
     notes.extend(selvedge_domain::residency::warnings(state));
     notes.extend(builds.note);
     (findings, notes)

@@ -1,5 +1,5 @@
 //! What root on a voter can do without a credential or a valid certificate: become an owner, take cluster time back, and
-//! manage the certificate authority (CA).
+//! manage the certificate authority (CA). Root on any broker can read its copy of the state.
 
 mod server;
 mod socket;
@@ -85,6 +85,13 @@ pub async fn preview_emergency(data_dir: &Path, theft: Theft) -> Result<Report, 
 /// Removes stolen brokers, and replaces the CA and all credentials.
 pub async fn rotate_in_emergency(data_dir: &Path, theft: Theft, successor: Successor) -> Result<Rotated, Error> {
     ask(data_dir, &Request::Emergency(theft, Box::new(successor))).await
+}
+
+/// The socket at which the running broker answers reads of the admin API, over plain HTTP.
+pub fn stale_reads_socket(data_dir: &Path) -> Result<PathBuf, Error> {
+    let path =
+        socket::lasting_path(data_dir).and_then(|path| std::os::unix::net::UnixStream::connect(&path).map(|_| path));
+    path.map_err(|source| Error::Unreachable(data_dir.to_owned(), source))
 }
 
 /// Reads the key of this machine's broker, which need not be running.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use selvedge_broker_web::ca::{self, emergency};
-use selvedge_broker_web::{Context, Hook, Problem};
+use selvedge_broker_web::{Context, Hook, Problem, serve_stale_reads};
 use selvedge_cluster::{Cluster, ProposeError, Skew};
 use selvedge_domain::command::{BrokerKey, RaiseMinVersion, RecoverOwner, RewindTime};
 use selvedge_domain::rows::{BrokerRole, User};
@@ -15,6 +15,7 @@ use selvedge_domain::words::span;
 use selvedge_domain::{Asker, Body, State};
 use selvedge_proto::identity::{Anchors, Role, leaf_validity_ms, sha256};
 use selvedge_proto::tls::Renewable;
+use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use super::socket::{self, Listener};
 use super::{Recovered, Request};
@@ -79,7 +80,18 @@ impl Server {
     }
 
     async fn answer(&self, listener: &Listener) -> io::Result<()> {
-        let (mut stream, uid) = listener.accept().await?;
+        let (stream, uid) = listener.accept().await?;
+        let mut stream = BufReader::new(stream);
+        match tokio::time::timeout(REQUEST_TIMEOUT, stream.fill_buf()).await??.first() {
+            None => return Ok(()),
+            // An HTTP method. A stream of records can last, so it gets a task.
+            Some(b'A'..=b'Z') => {
+                let context = self.context().map_err(|problem| io::Error::other(problem.detail))?;
+                selvedge_proto::spawn(serve_stale_reads(context.clone(), stream));
+                return Ok(());
+            }
+            Some(_) => {}
+        }
         let request: Request = socket::receive(&mut stream, REQUEST_TIMEOUT).await?;
         let text = |error: Error| error.to_string();
         let detail = |problem: Problem| problem.detail;

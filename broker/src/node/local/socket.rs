@@ -1,17 +1,17 @@
-//! The local socket: one JSON request and one reply on each connection.
+//! The local socket: one JSON request and one reply on each connection, or stale reads over HTTP.
 //!
 //! **Invariant:** only root and the broker's own user are answered, whatever the permissions of the data directory.
 
 use std::fs::{self, File, Permissions};
 use std::io;
-use std::os::fd::AsRawFd as _;
+use std::os::fd::{AsRawFd as _, IntoRawFd as _};
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
 
 const NAME: &str = "admin.sock";
@@ -59,13 +59,24 @@ pub(super) async fn connect(data_dir: &Path) -> io::Result<UnixStream> {
     UnixStream::connect(short_path(&dir)).await
 }
 
-pub(super) async fn send(stream: &mut UnixStream, message: &impl Serialize) -> io::Result<()> {
+/// A path of the socket that is valid for as long as this process runs.
+pub(super) fn lasting_path(data_dir: &Path) -> io::Result<PathBuf> {
+    let dir = File::open(data_dir)?;
+    let path = short_path(&dir);
+    let _stays_open = dir.into_raw_fd();
+    Ok(path.into())
+}
+
+pub(super) async fn send(stream: &mut (impl AsyncWrite + Unpin), message: &impl Serialize) -> io::Result<()> {
     let bytes = serde_json::to_vec(message)?;
     stream.write_all(&bytes).await?;
     stream.shutdown().await
 }
 
-pub(super) async fn receive<T: DeserializeOwned>(stream: &mut UnixStream, within: Duration) -> io::Result<T> {
+pub(super) async fn receive<T: DeserializeOwned>(
+    stream: &mut (impl AsyncRead + Unpin),
+    within: Duration,
+) -> io::Result<T> {
     let mut bytes = Vec::new();
     let mut limited = stream.take(MESSAGE_BYTES_MAX);
     tokio::time::timeout(within, limited.read_to_end(&mut bytes)).await??;

@@ -23,7 +23,7 @@ use crate::Route;
 pub use audit::{activity, flows, review};
 use audit::{channels, events, receivers, totals};
 pub use cluster::health;
-use cluster::{backups, brokers, ca, certificate, secret_keys};
+use cluster::{backups, brokers, ca, certificate, secret_keys, votes};
 use machines::{
     agents, deleting, ends, gateways, join_rules, phones, portals, posture, readmissions, sessions, updates,
 };
@@ -59,6 +59,8 @@ pub fn routes() -> Vec<Described> {
         entry(Own, routes!(brokers::raise_version)),
         entry(Manage, routes!(brokers::drain)),
         entry(Own, routes!(brokers::promote)),
+        entry(Own, routes!(votes::demote)),
+        entry(Own, routes!(votes::autopilot)),
         entry(Own, routes!(brokers::remove)),
         entry(Own, routes!(brokers::transfer)),
         entry(Own, routes!(brokers::set_time)),

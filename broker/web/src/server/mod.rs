@@ -6,4 +6,5 @@ pub(super) mod listener;
 pub(super) mod metrics;
 mod no_quorum;
 pub(super) mod router;
+pub(super) mod stale;
 mod tunnel;

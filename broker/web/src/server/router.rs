@@ -58,6 +58,8 @@ enum Origin {
     Refresh,
     /// A request that this or another broker has already admitted.
     Admitted,
+    /// The local socket, whose callers need no credential.
+    Socket,
 }
 
 #[derive(Clone)]
@@ -92,6 +94,11 @@ pub(crate) fn router(context: Arc<Context>, console: Console) -> Router {
 /// Builds a router with the administrators' API only, for the consoles of this and other brokers.
 pub fn admin_api(context: Arc<Context>) -> Router {
     serve(context, Origin::Admitted, vec![api_surface()])
+}
+
+/// Builds a router with the administrators' API only, for reads by root on this machine.
+pub(super) fn stale_api(context: Arc<Context>) -> Router {
+    serve(context, Origin::Socket, vec![api_surface()])
 }
 
 /// Routes with the size limit of their bodies, and the format of their errors.
@@ -162,12 +169,18 @@ async fn admit(State(guard): State<Guard>, mut request: Request, next: Next) -> 
     };
     let (method, path) = (request.method().clone(), request.uri().path().to_owned());
     let work = overload::classify(&method, request.uri());
-    match auth::admit(&guard.context, guard.need, request.headers(), source, &method, &path, work.is_none()).await {
+    let is_stale = matches!(guard.origin, Origin::Socket);
+    let admitted = if is_stale {
+        auth::admit_root(&guard.context, guard.need, source, &method).map(Some)
+    } else {
+        auth::admit(&guard.context, guard.need, request.headers(), source, &method, &path, work.is_none()).await
+    };
+    match admitted {
         Ok(caller) => {
             let shed_as = match guard.origin {
                 Origin::Listener => work,
                 Origin::Refresh => Some(Work::Scan),
-                Origin::Admitted => None,
+                Origin::Admitted | Origin::Socket => None,
             };
             if let Some(work) = shed_as
                 && let Err(problem) =
@@ -181,6 +194,10 @@ async fn admit(State(guard): State<Guard>, mut request: Request, next: Next) -> 
             request.extensions_mut().insert(guard.limit);
             request.extensions_mut().insert(BodyDigest::default());
             let read = match guard.read.filter(|_| method == Method::GET || method == Method::HEAD) {
+                Some(_) if is_stale => match Reading::stale(&guard.context).await {
+                    Ok(read) => Some(read),
+                    Err(problem) => return (guard.shape)(problem),
+                },
                 Some(mode) => match Reading::begin(&guard.context, request.headers(), mode).await {
                     Ok(read) => Some(read),
                     Err(problem) => return (guard.shape)(problem),

@@ -60,6 +60,7 @@ pub(crate) async fn run(client: &Client, query: Query) -> anyhow::Result<ExitCod
     parameters.extend(given.into_iter().filter_map(|(name, value)| Some((name, value?))));
     if query.output.as_deref() == Some("csv") {
         anyhow::ensure!(!output::is_json(), "`--json` cannot be combined with `-o csv`");
+        anyhow::ensure!(!client.is_stale(), "`-o csv` needs every broker: with `--read stale`, use `--json`");
         return export(client, &parameters, query.limit.unwrap_or(usize::MAX)).await;
     }
     let brokers = client.brokers().await?;

@@ -22,6 +22,7 @@ pub mod release;
 pub mod rescue;
 #[cfg(feature = "broker")]
 pub mod restore;
+mod votes;
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -80,6 +81,15 @@ pub enum Command {
         /// Name or node ID
         broker: String,
     },
+    /// Make a voter a learner that is not allowed to vote; if it leads, it hands over leadership first
+    Demote {
+        /// Name or node ID
+        broker: String,
+    },
+    /// Show or configure the autopilot, which spreads votes over regions and replaces dead voters
+    ///
+    /// It chooses among the brokers with the role `voter`: `promote` grants that role, and `demote` withdraws it.
+    Autopilot(votes::Autopilot),
     /// Remove a broker permanently; if it leads, it hands over leadership first
     Remove(RemoveBroker),
     /// Transfer leadership to another voter
@@ -282,6 +292,8 @@ pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<Exi
             output::line("promoted to voter")?;
             Ok(ExitCode::SUCCESS)
         }
+        Command::Demote { broker } => votes::demote(&client, &broker).await,
+        Command::Autopilot(args) => votes::autopilot(&client, args).await,
         Command::Remove(RemoveBroker { broker, wait }) => {
             let path = format!("/api/v1/cluster/brokers/{}", node_of(&client, &broker).await?);
             let answer = client.change(Method::DELETE, &path, &(), wait).await?;
@@ -465,6 +477,12 @@ async fn status(client: &Client) -> anyhow::Result<ExitCode> {
         view.lease_ms,
     ))?;
     broker::table(&view)?;
+    if let Some(tolerance) = &view.tolerance {
+        output::line(format_args!("\n{}", output::clean(&tolerance.to_string())))?;
+    }
+    if view.autopilot.is_some() {
+        output::line(output::clean(&view.autopilot_summary()))?;
+    }
     if view.lease_left_ms == 0 {
         output::line("\nthe responding broker has lost contact with the cluster: this may be out of date")?;
     }

@@ -1,4 +1,4 @@
-//! `selvedge cluster recover-owner` and `rewind-time`, which use the broker's local socket.
+//! `selvedge cluster recover-owner`, `rewind-time` and `--read stale`, which use the broker's local socket.
 
 use std::process::ExitCode;
 
@@ -9,7 +9,7 @@ use selvedge_broker::node::{self, local};
 use selvedge_types::span;
 use serde_json::json;
 
-use super::config::OfBroker;
+use super::config::{Flags, OfBroker};
 use crate::api::{self, Client, Wait};
 use crate::args::Global;
 use crate::context::{Context, Contexts, Token};
@@ -36,6 +36,16 @@ pub struct RewindTime {
     finalise: bool,
     #[command(flatten)]
     of: OfBroker,
+}
+
+/// A client for the broker on this machine.
+pub(crate) fn stale_client(global: &Global) -> anyhow::Result<Client> {
+    let file =
+        std::env::var_os("SELVEDGE_BROKER_CONFIG").map_or_else(|| crate::install::BROKER_CONFIG.into(), Into::into);
+    let loaded = OfBroker { config: file, flags: Flags { set: Vec::new() } }.load(global);
+    let config =
+        loaded.context("`--read stale` works only on a broker, whose file `SELVEDGE_BROKER_CONFIG` can name")?.config;
+    Ok(Client::stale(local::stale_reads_socket(&config.data_dir)?)?)
 }
 
 pub(crate) async fn recover_owner(args: RecoverOwner, global: &Global) -> anyhow::Result<ExitCode> {

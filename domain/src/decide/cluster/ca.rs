@@ -151,7 +151,9 @@ fn check_brokers(state: &State, ca: &Ca, force: bool) -> Result<(), Rejected> {
     let ready_with = |role| ready.iter().filter(|(broker, _)| broker.has(role)).count();
     // A broker without an address has used a join token, but has never started.
     let voters_behind = behind.iter().filter(|(it, _)| it.has(BrokerRole::Voter) && !it.peer.is_empty()).count();
-    let has_quorum = ready_with(BrokerRole::Voter) > voters_behind && ready_with(BrokerRole::Issuer) > 0;
+    // Once an autopilot has placed the votes, the role no longer tells who has one.
+    let is_unknown = voters_behind > 0 && state.cluster().is_some_and(|it| it.autopilot.is_some());
+    let has_quorum = !is_unknown && ready_with(BrokerRole::Voter) > voters_behind && ready_with(BrokerRole::Issuer) > 0;
     if behind.is_empty() || (force && has_quorum) {
         return Ok(());
     }

@@ -27,13 +27,15 @@ use super::{
     Draft, VERSION, VERSION_FIRST, check_name, check_secret, check_sha256, forbidden, forget_all, invalid, not_found,
 };
 use crate::Feature;
-use crate::command::{ActorKind, DrainBroker, InitCluster, PutBroker, PutSettings, Rejected, RejectedCode, SetLimit};
+use crate::command::{
+    ActorKind, DrainBroker, InitCluster, PutBroker, PutSettings, Rejected, RejectedCode, SetAutopilot, SetLimit,
+};
 use crate::event::{Event, JournalCompacted, TimeSet};
 use crate::limits::{
     CLIENT_IDLE_MS_MAX, CLIENTS_PER_BROKER_MAX, DRAIN_MS_MAX, JOURNAL_KEEP_MS_MIN, LEASE_MS_MAX, LEASE_MS_MIN, Limit,
 };
 use crate::permission::Permission;
-use crate::rows::{AdminRole, Broker, BrokerRole, Client, Cluster, Token};
+use crate::rows::{AdminRole, Autopilot, Broker, BrokerRole, Client, Cluster, Token};
 use crate::state::{IndexKey, Table};
 
 pub(super) fn init(draft: &mut Draft, init: &InitCluster) -> Result<(), Rejected> {
@@ -58,6 +60,7 @@ pub(super) fn init(draft: &mut Draft, init: &InitCluster) -> Result<(), Rejected
         held_before_epoch: 0,
         rolled_back_ms: 0,
         version_1_until: None,
+        autopilot: None,
         longest_lease_ms: 0,
         limits: BTreeMap::new(),
     }));
@@ -261,6 +264,26 @@ pub(super) fn set_limit(draft: &mut Draft, set: &SetLimit) -> Result<(), Rejecte
         if limit == Limit::KeyLifeMs && draft.state.supports(Feature::ShortenedLifetimes) {
             lifetime::shorten_keys(draft);
         }
+    }
+    Ok(())
+}
+
+pub(super) fn set_autopilot(draft: &mut Draft, set: &SetAutopilot) -> Result<(), Rejected> {
+    draft.need(Permission::Own)?;
+    let brokers = Vec::from_iter(draft.state.rows::<Broker>().filter(|it| !it.removed));
+    let SetAutopilot { voters, leader_region } = set.clone();
+    let autopilot = match voters {
+        0 if draft.state.autopilot().is_none() => return Ok(()),
+        0 => Autopilot { placed: brokers.iter().map(|it| it.node).collect(), ..Autopilot::default() },
+        3 | 5 | 7 if leader_region.is_empty() || brokers.iter().any(|it| it.region == leader_region) => {
+            Autopilot { voters, leader_region, placed: Vec::new() }
+        }
+        3 | 5 | 7 => return Err(invalid("no broker is in that region: `selvedge broker list` shows their regions")),
+        _ => return Err(invalid("the number of voters must be 3, 5 or 7")),
+    };
+    let mut cluster = draft.state.cluster().unwrap_or_default();
+    if cluster.autopilot.replace(autopilot.clone()) != Some(autopilot) {
+        draft.emit(Event::ClusterPut(cluster));
     }
     Ok(())
 }

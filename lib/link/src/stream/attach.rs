@@ -76,6 +76,7 @@ impl Link {
             shown_checkpoint,
             is_in_doubt: AtomicBool::new(false),
             is_lease_ending: AtomicBool::new(false),
+            lacks_quorum: AtomicBool::new(false),
             broker,
             outbox,
             closed: CancellationToken::new(),

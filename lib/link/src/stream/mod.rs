@@ -77,6 +77,8 @@ pub struct Link {
     shown_checkpoint: Vec<u8>,
     is_in_doubt: AtomicBool,
     is_lease_ending: AtomicBool,
+    /// The broker's last ping said that it has no lease.
+    pub(crate) lacks_quorum: AtomicBool,
     outbox: mpsc::Sender<FromEnd>,
     closed: CancellationToken,
     draining: AtomicBool,

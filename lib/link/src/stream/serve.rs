@@ -115,7 +115,8 @@ impl Link {
             self.is_in_doubt.store(false, Ordering::Relaxed);
             let Some(message) = message.message else { continue };
             match message {
-                from_broker::Message::Ping(Ping { nonce, rest_ms, rtt_us }) => {
+                from_broker::Message::Ping(Ping { nonce, rest_ms, rtt_us, no_lease }) => {
+                    self.lacks_quorum.store(no_lease, Ordering::Relaxed);
                     if self.rest_ms.swap(rest_ms, Ordering::Relaxed) > 0 && rest_ms == 0 {
                         tick.as_mut().reset(Instant::now().into());
                         end.woken.notify_one();

@@ -1,6 +1,7 @@
 //! What users are told about the control streams, and why there are none.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use serde::{Deserialize, Serialize};
 
@@ -23,6 +24,9 @@ pub struct LinkStatus {
     pub rtt_us: u64,
     /// Whether new sessions may use it.
     pub usable: bool,
+    /// It has no quorum, and refuses sessions.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_quorum: bool,
     /// How the stream leaves this network, in words; empty if directly.
     #[serde(default)]
     pub way: String,
@@ -39,6 +43,7 @@ impl Links {
             edge: link.broker.edge.clone(),
             rtt_us: link.rtt_us(),
             usable: link.is_usable(),
+            no_quorum: link.lacks_quorum.load(Ordering::Relaxed),
             way: link.way.clone(),
         };
         all.iter().map(status).collect()

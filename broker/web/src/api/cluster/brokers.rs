@@ -8,17 +8,21 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use selvedge_api::change::ChangedInfo;
-use selvedge_api::cluster::{BrokerView, ClusterView, Drain, NewLimit, NewTime, Settings, Transfer, Version};
+use selvedge_api::cluster::{
+    AutopilotSettings, BrokerView, ClusterView, Drain, NewLimit, NewTime, Settings, Transfer, Version,
+};
 use selvedge_broker_context::Problem;
 use selvedge_broker_context::auth::Caller;
 use selvedge_broker_context::change::Wanted;
 use selvedge_broker_context::input::{Input, Params};
 use selvedge_broker_context::read::Seen;
+use selvedge_broker_jobs::health::placement;
 use selvedge_domain::audit::json::limits;
 use selvedge_domain::command::{
     Body, DrainBroker, KeepJournal, PutBroker, PutSettings, RaiseMinVersion, RemoveBroker, SetLimit, SetTime,
 };
 use selvedge_domain::limits::DRAIN_MS_DEFAULT;
+use selvedge_domain::placement::Tolerance;
 use selvedge_domain::rows::{Broker, BrokerRole};
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -96,6 +100,11 @@ pub(crate) async fn show(State(context): State<Arc<Context>>, caller: Caller, Se
         lease_left_ms: status.lease_left_ms,
         lease_open: context.cluster.lease().open(),
         brokers: state.rows::<Broker>().map(broker).collect(),
+        tolerance: Some(Tolerance::of(&placement::members(&state, &status))),
+        autopilot: state.autopilot().map(|it| AutopilotSettings {
+            voters: it.voters,
+            leader_region: (!it.leader_region.is_empty()).then_some(it.leader_region),
+        }),
     };
     if caller.scope.is_some() {
         crate::api::people::leads::limit_cluster(&mut view);
@@ -198,22 +207,19 @@ pub(crate) async fn promote(
     let row = context.newest().await?.broker(number);
     let row = row.ok_or_else(|| Problem::not_found(format!("broker `{number}` not found")))?;
     if !row.has(BrokerRole::Voter) {
-        let put = PutBroker {
-            node: number,
-            roles: [row.roles.clone(), vec![BrokerRole::Voter as i32]].concat(),
-            name: row.name,
-            region: row.region,
-            host: row.host,
-            edge: row.edge,
-            web: row.web,
-            peer: row.peer,
-        };
-        context.change(&caller, &wanted, "broker.role", &format!("broker/{node}"), Body::PutBroker(put)).await?;
+        let roles = [row.roles.clone(), vec![BrokerRole::Voter as i32]].concat();
+        context.change(&caller, &wanted, "broker.role", &format!("broker/{node}"), with_roles(row, roles)).await?;
     }
     let result = context.cluster.promote(&caller.asker(), number).await.map_err(Problem::from);
     membership_record(&context, &caller, "broker.promote", &node, &result).await;
     result?;
     Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// The command that replaces a broker's roles.
+pub(super) fn with_roles(row: Broker, roles: Vec<i32>) -> Body {
+    let Broker { node, name, region, host, edge, web, peer, .. } = row;
+    Body::PutBroker(PutBroker { node, name, region, host, edge, web, peer, roles })
 }
 
 /// Removes a broker permanently.
@@ -306,7 +312,13 @@ pub(crate) async fn set_time(
 }
 
 /// Records a membership change in the journal. Such changes go through Raft directly, not through a log command.
-async fn membership_record(context: &Context, caller: &Caller, action: &str, node: &str, result: &Result<(), Problem>) {
+pub(super) async fn membership_record(
+    context: &Context,
+    caller: &Caller,
+    action: &str,
+    node: &str,
+    result: &Result<(), Problem>,
+) {
     let outcome = result.as_ref().map_or_else(|problem| problem.code, |()| "done");
     context.record_direct(caller, action, &format!("broker/{node}"), outcome).await;
 }

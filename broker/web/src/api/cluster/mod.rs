@@ -6,3 +6,4 @@ pub(super) mod ca;
 pub(super) mod certificate;
 pub mod health;
 pub(super) mod secret_keys;
+pub(super) mod votes;

@@ -65,6 +65,8 @@ impl Line {
 #[derive(Default)]
 struct Stream {
     lines: BTreeMap<u64, Line>,
+    /// The highest sequence number so far, except of records that are sent ahead.
+    reached: u64,
     /// Signed by the broker that wrote the stream.
     seals: Vec<Seal>,
     /// Signed by another one.
@@ -189,7 +191,7 @@ impl Report {
         let time_ms = record.time_ms();
         self.newest_ms = self.newest_ms.max(time_ms);
         let digest = digest(&record.sealed);
-        let lines = &mut self.streams.entry(stream.to_owned()).or_default().lines;
+        let Stream { lines, reached, .. } = self.streams.entry(stream.to_owned()).or_default();
         match lines.get(&seq) {
             // Sent again after a broken connection.
             Some(first) if first.digest == digest => {}
@@ -198,7 +200,10 @@ impl Report {
                 self.add("changed", id, Some(number), why);
             }
             None => {
-                let is_late = lines.last_key_value().is_some_and(|(last, _)| *last > seq);
+                let is_late = *reached > seq;
+                if !record.is_sent_ahead() {
+                    *reached = seq.max(*reached);
+                }
                 lines.insert(seq, Line { number, time_ms, digest });
                 self.lines += 1;
                 if is_late && in_order {

@@ -67,6 +67,12 @@ impl Record {
         Signed::deserialize(seal).ok().filter(|_| kind == "seal")
     }
 
+    /// Returns true for the record of a lost quorum, which a broker sends ahead of those that wait for its lease.
+    pub fn is_sent_ahead(&self) -> bool {
+        let record = self.sealed.get("record").unwrap_or(&self.sealed["unmapped"]["record"]);
+        record["object"] == selvedge_api::record::AvailabilityChange::QUORUM && record["status"] == "down"
+    }
+
     /// Returns true if the other record is only text in this one, such as the reason for a request.
     pub fn quotes(&self, other: &Self) -> bool {
         fn has(value: &Value, wanted: &str) -> bool {

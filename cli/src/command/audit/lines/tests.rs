@@ -42,6 +42,18 @@ fn problems(export: impl AsRef<[u8]>) -> Vec<(&'static str, Option<usize>)> {
     try_verify(export).unwrap().problems.iter().map(|problem| (problem.what, problem.line)).collect()
 }
 
+#[test]
+fn only_the_record_of_a_lost_quorum_may_arrive_ahead_of_others() {
+    let late = |object: &str| {
+        let line = |seq: u64, record| json!({ "id": format!("{STREAM}/{seq}"), "stream": STREAM, "seq": seq, "record": record });
+        let early = line(2, json!({ "kind": "availability.change", "object": object, "status": "down" }));
+        let export = each(&[early.clone(), line(1, json!({ "kind": "session.open" })), early], Value::to_string);
+        let report = verify(export.as_bytes(), &|_| unreachable!("there are no seals"), true).unwrap();
+        report.problems.iter().filter(|problem| problem.what == "reordered").count()
+    };
+    assert_eq!([late("quorum"), late("broker")], [0, 1]);
+}
+
 fn each(lines: &[Value], wrap: impl Fn(&Value) -> String) -> String {
     lines.iter().map(|line| wrap(line) + "\n").collect()
 }

@@ -133,6 +133,8 @@ impl LastConnection {
         let searches = brokers.into_iter().map(|broker| async move {
             let found = if broker.node == context.cluster.node() {
                 search_own(context, query.clone()).await
+            } else if caller.is_root() {
+                Err("not asked in a stale read".to_owned())
             } else {
                 let found = ask.broker::<FoundList>(&broker, path, SEARCH_TIMEOUT).await;
                 found.map(|list| list.records).map_err(|refused| refused.why)
