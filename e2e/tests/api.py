@@ -26,6 +26,7 @@ ONLY_REFUSED = {
     "POST /devices/delete", "POST /readmit",
     "POST /workloads/delete", "POST /cluster/brokers/{node}/promote", "DELETE /cluster/brokers/{node}",
     "POST /cluster/transfer", "POST /directories/test", "POST /release", "POST /requests",
+    "POST /cluster/brokers/{node}/demote",
     # These need a CA that only the CLI can create.
     "POST /ca/renew", "POST /ca/rotate", "POST /ca/finish", "POST /ca/rollback",
     # This needs a sync with held changes.
@@ -96,6 +97,8 @@ def succeed():
         call(f"GET {route}")
     for route in ("/flows", "/flows/recorded", "/usage", "/discover", "/suggest", "/policies/usage"):
         call(f"POST {route}", {"since_ms": 0})
+    for voters in (3, 0):
+        call("PUT /cluster/autopilot", {"voters": voters})
     objects = call("GET /objects")["objects"]
     denial = {"Policy": {"name": "nobody", "deny": {"groups": ["sales", "salse"]}}}
     call("POST /apply", {"objects": [*objects, denial]})
