@@ -105,7 +105,8 @@ fn health_includes_what_only_a_broker_without_the_role_web_knows() {
     let secret = key["secret"].as_str().expect("a join token");
     deployment.ok(&["cluster", "join", "--config", text(&config), "--token", secret, "--via", &via]);
     deployment.start_broker(2);
-    wait("health", || findings(&deployment).is_empty());
+    // Two voters survive no loss, and the learner could be a third.
+    wait("health", || findings(&deployment) == ["voters_misplaced"]);
 
     deployment.kill_broker(2);
     let ([closed], peer) = (free_ports(), deployment.brokers[1].peer);
