@@ -282,6 +282,7 @@ pub(crate) struct AuditRecord {
     pub(crate) duration_ms: u64,
     /// Of a move.
     pub(crate) decided_ms: u64,
+    pub(crate) offline: bool,
     pub(crate) position: Option<Id>,
     /// Of a gap: the stream, and the first and last record that are missing.
     pub(crate) stream: String,

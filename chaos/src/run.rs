@@ -132,6 +132,10 @@ async fn carry_out(job: &Job, scenario: &Scenario, deployment: Deployment, dir: 
     for Application { host, port } in run.lab.deployment.applications.iter().filter(|_| scenario.http_checks) {
         run.lab.cli.ok(&["app", "set", host, "--check", "http", "--check-port", &port.to_string()]).await?;
     }
+    if let Some(period) = scenario.offline_for {
+        let (host, period) = (&run.lab.deployment.applications[0].host, format!("{}s", period.0.as_secs()));
+        run.lab.cli.ok(&["app", "set", host, "--offline-for", &period]).await?;
+    }
     run.warm_up().await?;
     let injecting = Box::pin(async {
         run.inject_all(&faults, rng).await;
@@ -145,7 +149,8 @@ async fn carry_out(job: &Job, scenario: &Scenario, deployment: Deployment, dir: 
             }
         }
     });
-    transfer::during(&run, injecting).await?;
+    let applications = if scenario.offline_for.is_some() { 1 } else { run.lab.deployment.applications.len() };
+    transfer::during(&run, applications, injecting).await?;
     run.observed.lock().end_ms = run.now_ms();
     run.stop.cancel();
     if !run.aborted.is_cancelled() {

@@ -268,6 +268,11 @@ impl Cluster {
         enforce::everywhere(&self.core, position, wait).await
     }
 
+    /// The position up to which this broker has enforced the log.
+    pub fn enforced_position(&self) -> Id {
+        *self.core.confirmed.borrow()
+    }
+
     /// Returns true if, within `wait`, a majority of the voters reports all events applied here before the call.
     pub async fn confirm_history(&self, wait: Duration) -> bool {
         reports::confirm_history(&self.core, wait).await

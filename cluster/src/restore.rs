@@ -19,7 +19,7 @@ use std::sync::{Arc, mpsc};
 use prost::Message as _;
 use selvedge_domain::decide::BeginEpoch;
 use selvedge_domain::state::{Meta, Table};
-use selvedge_domain::{Changes, Id, Rejected, RowChange, State};
+use selvedge_domain::{Changes, Id, Rejected, RowChange, State, offline};
 use selvedge_proto::peer as wire;
 use selvedge_storage::engine::{open_state, segments::Segments};
 use selvedge_storage::log::{self, Log, Record};
@@ -343,6 +343,9 @@ pub struct Begun {
     pub position: Id,
     /// Node ID of the only voter.
     pub node: u64,
+    /// The connectors that may still carry offline sessions for a broker of an earlier epoch.
+    #[serde(skip)]
+    pub offline: Vec<offline::Outstanding>,
 }
 
 /// Begins an epoch in a directory made with [`DataDir::make`], with its node as the only voter. Blocks.
@@ -391,7 +394,7 @@ pub fn begin(dir: &DataDir, source: Source, begin: &BeginEpoch, now_ms: u64) -> 
     durably(|done| log.save_vote(log::Vote { term: id.term, node, committed: true }, done))?;
     drop(log);
     set_waits(dir.path()).map_err(Error::Write)?;
-    Ok(Begun { from, position: state.position(), node })
+    Ok(Begun { offline: offline::outstanding(&state, now_ms), from, position: state.position(), node })
 }
 
 /// Waits until the log has completed a request.

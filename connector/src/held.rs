@@ -10,9 +10,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use parking_lot::Mutex;
 use selvedge_link::copy::{Counts, Ended, Limits, lease_over};
-use selvedge_link::end::Fenced;
+use selvedge_link::end::{Fence, Fenced};
 use selvedge_link::resume::{Carrier, Gate, Over, Release, Stream};
 use selvedge_link::seldom::seldom;
 use selvedge_link::{clock, contact, dial, metrics, udp};
@@ -84,6 +85,7 @@ pub(super) struct Arrival {
     hop_id: u64,
     ticket: Ticket,
     fence: Fenced,
+    offline: Option<Arc<Fence>>,
 }
 
 impl Arrival {
@@ -91,7 +93,16 @@ impl Arrival {
         // Until the session has ended on this hop, closing the socket resets it.
         dial::reset_on_close(hop.get_ref().0.tcp());
         let idle_ms = request.idle.unwrap_or_default().as_millis() as u64;
-        Self { leg, broker: request.broker, idle_ms, hop, hop_id: request.hop, ticket: request.ticket.clone(), fence }
+        Self {
+            leg,
+            broker: request.broker,
+            idle_ms,
+            hop,
+            hop_id: request.hop,
+            ticket: request.ticket.clone(),
+            fence,
+            offline: request.offline.clone(),
+        }
     }
 }
 
@@ -281,7 +292,7 @@ async fn hops(
         if next.is_none() {
             next = Box::pin(pause(role, held, &mut arrivals)).await;
         }
-        let Some(Arrival { leg, broker, idle_ms, mut hop, hop_id, ticket, fence }) = next.take() else {
+        let Some(Arrival { leg, broker, idle_ms, mut hop, hop_id, ticket, fence, offline }) = next.take() else {
             return SessionCode::HoldOver;
         };
         held.timeouts.send_replace(Timeouts { idle_ms, hold_ms: leg.hold_ms });
@@ -289,7 +300,7 @@ async fn hops(
         if let Some((keeper, before)) = left {
             reports::tell(role, keeper, held.report(before, SessionState::Left));
         }
-        carrier.set_gate(Gate::Fenced(fence.shared()));
+        carrier.set_gate(Gate::Fenced(offline.clone().unwrap_or_else(|| fence.shared())));
         attached.cancel();
         let socket = raw_socket(hop.get_ref().0.tcp());
         let dead = contact::dead(role.links.contact(broker), socket);
@@ -301,7 +312,9 @@ async fn hops(
         };
         let error = tokio::select! {
             biased;
-            () = lease_over(Some((&fence, role.hold()))) => {
+            // A broker with a lease can take the session over.
+            Some(()) = OptionFuture::from(offline.as_deref().map(|it| Box::pin(it.closed()))) => std::io::Error::other("offline access has ended"),
+            () = lease_over(Some((&fence, role.hold()))), if offline.is_none() => {
                 // A broker that is out of reach is not known to have lost its lease.
                 if role.links.to(broker).is_some_and(|link| !link.is_in_doubt()) {
                     return SessionCode::LeaseOver;

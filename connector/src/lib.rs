@@ -1,7 +1,8 @@
 //! The app connector: dials out to its brokers, and connects their sessions to the applications next to it.
 //!
 //! Invariants: it listens only on a health port, if it is given one; it connects only where its own allow list permits, judged by the address that it
-//! connects to; no application byte passes while the lease of the broker that splices the session is expired.
+//! connects to; no application byte passes while the lease of the broker that splices the session is expired, except under
+//! an [`offline`] grant.
 
 mod app;
 mod config;
@@ -12,6 +13,7 @@ mod handshake;
 mod health;
 mod held;
 mod instances;
+pub mod offline;
 mod parked;
 mod probe;
 mod query;
@@ -136,13 +138,15 @@ async fn serve(service: &Service, config: Valid, inherited: Option<io::Result<Ha
     }
     let state = (role.clone(), over.clone());
     let checks = jobs::start(Job::restarting("health-checks", state, |(role, over)| health::run(role, over)));
+    let state = (role.clone(), over.clone());
+    let grants = jobs::start(Job::restarting("offline-access", state, |(role, over)| offline::run(role, over)));
     let life = async {
         role.end.replaced.run_until_cancelled(service.run(&role, health)).await;
         let is_restart = role.restart.is_cancelled() && !service.signals.stop.is_cancelled();
         role.wind_down(is_restart).await;
         over.cancel();
-        // Both tasks end on `over`.
-        let _ = tokio::join!(checks, supervisor);
+        // All these tasks end on `over`.
+        let _ = tokio::join!(checks, grants, supervisor);
         if is_restart && let Err(error) = descriptor_store::put(&handover::collect(&role).await) {
             warn!(%error, "cannot hand sessions over: resetting them");
         }
@@ -191,6 +195,7 @@ struct Role {
     parked: Parked,
     spares: spares::Spares,
     health: Health,
+    offline: offline::Offline,
     closed_ports: udp::ClosedPorts,
     /// Cancelled once brokers should prefer other connectors.
     drain: CancellationToken,
@@ -220,6 +225,7 @@ impl Role {
             parked: Parked::new(config.parked_hops),
             spares: spares::Spares::default(),
             health: Health::default(),
+            offline: offline::Offline::open(end.dir()),
             config: ArcSwap::from_pointee(config),
             end,
             links,
@@ -245,6 +251,7 @@ impl Role {
                 // Any caller may have had a forged certificate.
                 Ok(()) = emergencies.changed() => {
                     self.spares.close_all();
+                    self.offline.discard();
                     self.entries().iter().for_each(|entry| entry.cut_for(SessionCode::Revoked));
                     continue;
                 }
@@ -304,7 +311,10 @@ impl Role {
                 Event::Query(query) => {
                     tasks.spawn(query::answer(self.clone(), link, query));
                 }
-                Event::Targets(targets) => self.health.take(&link, targets),
+                Event::Targets(targets) => {
+                    self.offline.set_wanted(link.broker.node, targets.offline);
+                    self.health.take(&link, targets);
+                }
                 Event::Rules(_) | Event::Spare(_) => {}
                 Event::Attached => {
                     self.parked.forget(link.broker.node);
@@ -316,6 +326,7 @@ impl Role {
                 Event::Detached => {
                     self.parked.forget(link.broker.node);
                     self.health.forget(link.broker.node);
+                    self.offline.set_wanted(link.broker.node, false);
                 }
             }
         }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
 use selvedge_link::copy::{Counts, Ended, Limits};
-use selvedge_link::end::Fenced;
+use selvedge_link::end::{Fence, Fenced};
 use selvedge_link::seldom::seldom;
 use selvedge_link::stream::Link;
 use selvedge_link::udp::Flows;
@@ -38,7 +38,8 @@ pub(super) fn run(role: Arc<Role>, link: Arc<Link>, dial: Dial) -> impl Future<O
     let span = debug_span!("connector.session", session = %hex::encode(&dial.session), principal = dial.principal, traceparent = dial.traceparent);
     trace::follow(&span, &dial.traceparent);
     let session = dial.session.clone();
-    let request = Request::parse(dial);
+    let offline = (!dial.offline.is_empty()).then(|| role.offline.fence(link.broker.node, &dial.offline));
+    let request = Request::parse(dial).map(|request| Request { offline, ..request });
     let new = request.as_ref().ok().filter(|request| !request.leg.as_ref().is_some_and(|leg| leg.resumes));
     let entry = new.and_then(|new| role.enter(new.session, new.leg.clone().map(|leg| Held::new(new, leg))));
     Box::pin(serve(role, link, session, request, entry)).instrument(span)
@@ -129,6 +130,7 @@ async fn continue_session(role: &Role, link: &Link, request: &Request, leg: &Leg
         if u64::try_from(request.session).is_ok_and(|hop| spares::give_up(role, &request.presenter, hop)) {
             return Err(SessionCode::NoSpare);
         }
+        request.check_offline()?;
         let held = role.entry(request.session).and_then(|entry| entry.held).ok_or(SessionCode::NotHeld)?;
         let offer = held.offer(request, leg).ok_or(SessionCode::NotHeld)?;
         let fence = enter_fence(role, request);
@@ -204,6 +206,8 @@ pub(super) struct Request {
     /// Who keeps one instance, if the application is balanced.
     balanced_for: Option<String>,
     pub(super) leg: Option<Leg>,
+    /// Set if its broker has no lease: this limits the hop instead of the broker's fence.
+    pub(super) offline: Option<Arc<Fence>>,
 }
 
 impl Request {
@@ -243,7 +247,13 @@ impl Request {
                 dial.principal
             }),
             leg: dial.leg,
+            offline: None,
         })
+    }
+
+    fn check_offline(&self) -> Result<(), SessionCode> {
+        let is_allowed = |fence: &Arc<Fence>| self.leg.is_some() && fence.is_open(clock::boot_ms());
+        if self.offline.as_ref().is_none_or(is_allowed) { Ok(()) } else { Err(SessionCode::Stale) }
     }
 
     pub(super) fn agrees_with(&self, start: &Start) -> bool {
@@ -318,6 +328,7 @@ async fn join(role: &Role, link: &Link, request: &Request, entry: &Entry, counts
 
 /// Checks the allow list, then opens the application and the hop at the same time.
 async fn open(role: &Role, request: &Request) -> Result<(App, Hop, u64), SessionCode> {
+    request.check_offline()?;
     let mut addresses = role.permitted(&request.host, request.port).await?;
     // Whoever owns a public name decides which addresses it has.
     addresses.retain(|address| !(request.is_on_internet && selvedge_types::name::is_private(address.ip())));

@@ -76,6 +76,16 @@ impl Affected {
         }
     }
 
+    /// Returns true if access to these applications may have changed. A change of any identity counts.
+    pub(crate) fn concerns(&self, state: &State, applications: &BTreeSet<Id>) -> bool {
+        let has_identities = !(self.principals.is_empty() && self.identities.is_empty() && self.renamed.is_empty());
+        self.all
+            || self.revokes
+            || self.replaces_claim
+            || has_identities
+            || (!self.edits.is_empty() && self.edits.concern(state, applications))
+    }
+
     /// Policies can read the names of groups as an attribute.
     fn group(&mut self, state: &State, group: &Group, envelope: &Envelope) {
         if group.id == envelope.id {

@@ -25,6 +25,7 @@ pub mod join;
 pub mod limits;
 pub mod logo;
 pub mod mistakes;
+pub mod offline;
 pub mod path;
 pub mod permission;
 pub mod phone;

@@ -106,7 +106,9 @@ impl Object {
     /// Returns true if it has a field that cluster version 5 added.
     pub fn needs_version_5(&self) -> bool {
         match self {
-            Self::Segment(it) => it.check.is_some() || it.balance || !it.weights.is_empty(),
+            Self::Segment(it) => {
+                it.check.is_some() || it.balance || !it.weights.is_empty() || !it.offline_for.is_empty()
+            }
             Self::PortalGroup(it) => !it.region.is_empty(),
             Self::Region(it) => !it.audit_boundary.is_empty(),
             _ => false,
@@ -399,6 +401,11 @@ pub struct Segment {
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(uint32, optional, tag = "14")]
     pub hold_s: Option<u32>,
+    /// Keep it reachable for signed-in users for this long after the cluster has lost its quorum, such as `8h`; at most
+    /// `7d`. Revocations can then take as long.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(string, tag = "25")]
+    pub offline_for: String,
     /// Only brokers and connectors in these regions carry its sessions; any if omitted.
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(string, repeated, tag = "15")]

@@ -76,6 +76,7 @@ pub fn sentence(record: &Value, names: &Value) -> String {
     let why = |path: &str| Some(text("/detail")).filter(|detail| !detail.is_empty()).unwrap_or(text(path));
     let through = || match text("/connector_name") {
         "" => String::new(),
+        name if record["offline"] == true => format!(" through {name} (offline access)"),
         name => format!(" through {name}"),
     };
     let bytes = || format!("{} up, {} down", size(number("/up_bytes")), size(number("/down_bytes")));

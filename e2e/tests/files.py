@@ -31,7 +31,7 @@ EXAMPLES = """
 {kind: Zone, name: internal, pass: true, search: false}
 {kind: ConnectorGroup, name: other, region: frankfurt}
 {kind: Group, name: staff, users: [ann]}
-{kind: Segment, name: crm, hosts: ["*.büro.internal"], tcp: [443], connector_groups: [dc], groups: [office], hold_s: 5}
+{kind: Segment, name: crm, hosts: ["*.büro.internal"], tcp: [443], connector_groups: [dc], groups: [office], hold_s: 5, offline_for: 8h}
 {kind: Segment, name: web, networks: ["2001:db8::/32"], udp: [80-90], internet: true, health_checks: never, idle_timeout_s: 9}
 {kind: Policy, name: p, cedar: "permit(principal, action, resource);", simulate: true}
 {kind: Policy, name: p, allow: {groups: [sales], segments: [wiki], action: connect, when: {login_within: 12h, country: [de]}}}

@@ -21,3 +21,5 @@ pub const AUTHORITIES: &str = "authorities";
 pub const PHONES: &str = "phones";
 /// A connector runs HTTP and TLS health checks, and balances instances.
 pub const INSTANCES: &str = "instances";
+/// A connector carries sessions to applications with `offline_for` while its brokers have no lease.
+pub const OFFLINE: &str = "offline";

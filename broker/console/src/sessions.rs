@@ -52,6 +52,7 @@ struct Page {
 struct Row {
     id: String,
     is_paused: bool,
+    is_offline: bool,
     link: String,
     who: String,
     device: String,
@@ -137,6 +138,7 @@ impl Row {
             application: format!("{}:{}{udp}", session.host, session.port),
             broker: broker.to_owned(),
             is_paused: session.paused,
+            is_offline: session.offline,
             since: When::new(session.started_ms, now_ms),
             size: size(session.up_bytes + session.down_bytes),
             started_ms: session.started_ms,

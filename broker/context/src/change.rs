@@ -9,17 +9,17 @@ use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
-use selvedge_api::change::{ChangedInfo, EnforcedInfo, OpenInfo, ReceiptInfo};
+use selvedge_api::change::{ChangedInfo, EnforcedInfo, OpenConnector, OpenInfo, ReceiptInfo};
 use selvedge_broker_audit::{AdminChange, Change, EnforceReceipt, Record, clipped};
 use selvedge_cluster::{Done, Enforced, How, ProposeError};
 use selvedge_domain::{Asker, Body, Id, State};
 use serde::Serialize;
 
-use super::agent_receipts;
 use super::auth::Caller;
 use super::input::BodyDigest;
 use super::problem::rejected_code;
 use super::read::POSITION_HEADER;
+use super::{agent_receipts, offline_receipts};
 use crate::{BrokerContext, Problem};
 
 /// Longest `Idempotency-Key`, in characters.
@@ -104,6 +104,7 @@ pub struct Changed {
     enforced: Option<Enforced>,
     /// Names of the agents that do not enforce it yet.
     open_agents: Vec<String>,
+    open_connectors: Vec<OpenConnector>,
 }
 
 impl Changed {
@@ -126,7 +127,8 @@ impl Changed {
         let state = context.cluster.state();
         let name = |node| state.broker(node).map(|broker| broker.name).unwrap_or_default();
         let enforced = self.enforced.as_ref().map(|enforced| EnforcedInfo {
-            complete: enforced.complete && self.open_agents.is_empty(),
+            complete: self.is_complete(),
+            open_connectors: self.open_connectors.clone(),
             open_agents: self.open_agents.clone(),
             receipts: enforced
                 .receipts
@@ -154,7 +156,7 @@ impl Changed {
             headers.insert(POSITION_HEADER, position);
         }
         if let Some(enforced) = &self.enforced {
-            if enforced.complete && self.open_agents.is_empty() {
+            if self.is_complete() {
                 headers.insert("preference-applied", HeaderValue::from_static("enforced"));
             }
             let open: Vec<_> =
@@ -165,6 +167,12 @@ impl Changed {
                 headers.insert("selvedge-enforcement-open", open);
             }
         }
+    }
+
+    fn is_complete(&self) -> bool {
+        self.enforced.as_ref().is_some_and(|it| it.complete)
+            && self.open_agents.is_empty()
+            && self.open_connectors.is_empty()
     }
 
     /// Creates a response with a body.
@@ -232,10 +240,12 @@ impl BrokerContext {
         self.record(by, action, target, &before, &result).await;
         let done = result?;
         let (mut enforced, mut open_agents) = (None, Vec::new());
+        let mut open_connectors = Vec::new();
         if let Some(wait) = wanted.enforced {
             let deadline = tokio::time::Instant::now() + wait;
             enforced = Some(self.cluster.enforced(done.position, wait).await);
             open_agents = agent_receipts::open(self, &before, done.position, deadline).await;
+            open_connectors = offline_receipts::open(self, &done, deadline).await;
         }
         for receipt in enforced.iter().flat_map(|enforced| &enforced.receipts) {
             let record = EnforceReceipt {
@@ -243,11 +253,12 @@ impl BrokerContext {
                 broker: receipt.node,
                 how: how_name(receipt.how).to_owned(),
                 at_ms: receipt.at_ms,
+                open_connectors: open_connectors.clone(),
             };
             // Not awaited: the receipt only confirms what is already in force.
             self.audit.note(&Record::EnforceReceipt(record));
         }
-        Ok(Changed { done, enforced, open_agents })
+        Ok(Changed { done, enforced, open_agents, open_connectors })
     }
 
     /// Proposes a change, unless a state with everything committed so far would reject it: such changes must not fill

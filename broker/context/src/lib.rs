@@ -13,6 +13,7 @@ pub mod input;
 pub mod issuing;
 pub mod limit;
 pub mod names;
+mod offline_receipts;
 pub mod problem;
 pub mod proof;
 pub mod read;

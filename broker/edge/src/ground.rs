@@ -42,6 +42,9 @@ pub trait Ground: Send + Sync + 'static {
     /// Publishes each state as it is applied.
     fn subscribe(&self) -> watch::Receiver<Arc<State>>;
 
+    /// The position up to which all sessions have been re-evaluated.
+    fn enforced_position(&self) -> Id;
+
     /// Returns true if this broker may admit and forward now. Checked before each forward.
     fn lease_open(&self) -> bool;
 
@@ -110,6 +113,10 @@ impl Ground for Cluster {
 
     fn subscribe(&self) -> watch::Receiver<Arc<State>> {
         Cluster::subscribe(self)
+    }
+
+    fn enforced_position(&self) -> Id {
+        Cluster::enforced_position(self)
     }
 
     fn lease_open(&self) -> bool {
@@ -210,5 +217,29 @@ impl Gate for LeaseGate {
         if !self.open() {
             let _ = tokio::time::timeout(GATE_POLL, opened).await;
         }
+    }
+}
+
+/// The gate of a session that was admitted without a lease. Under a lease, the session needs a new decision.
+pub(crate) struct OfflineGate {
+    ground: Arc<dyn Ground>,
+    /// On the boot clock; 0 until the session was judged.
+    pub(crate) until_ms: AtomicU64,
+}
+
+impl OfflineGate {
+    pub(crate) fn new(ground: Arc<dyn Ground>) -> Arc<Self> {
+        Arc::new(Self { ground, until_ms: AtomicU64::new(0) })
+    }
+}
+
+#[async_trait]
+impl Gate for OfflineGate {
+    fn open(&self) -> bool {
+        !self.ground.lease_open() && selvedge_proto::clock::boot_ms() < self.until_ms.load(Ordering::Acquire)
+    }
+
+    async fn wait_open(&self) {
+        tokio::time::sleep(GATE_POLL).await;
     }
 }

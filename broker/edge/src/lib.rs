@@ -3,18 +3,19 @@
 //! **Invariants**:
 //! - a connection that presents neither a current knock nor a live ticket is closed without a byte and without
 //!   cryptography;
-//! - nothing is admitted or forwarded without the freshness lease;
+//! - nothing is admitted or forwarded without the freshness lease, except by an application's `offline_for`;
 //! - a session enters its indexes before the state that it is decided on is read;
 //! - its open record is durable before its first byte is forwarded, and a refusal's record before the refusal is sent.
 //!
 //! This crate cannot read the data of a session. Each folder uses only those before it in this list: `caller`, `registry`,
-//! `verdict`, `session`, `names`, `roles`, `server`, `peers`. All of them share the state in [`Edge`].
+//! `offline`, `verdict`, `session`, `names`, `roles`, `server`, `peers`. All of them share the state in [`Edge`].
 
 mod caller;
 mod ground;
 mod limits;
 mod metrics;
 mod names;
+mod offline;
 mod pace;
 mod peers;
 mod pings;
@@ -61,6 +62,7 @@ pub use caller::standing;
 pub use ground::Ground;
 pub use limits::{Limits, REFUSAL_FLOOR};
 use names::query;
+pub use offline::{OfflineApplication, OfflineOrder, OfflineStatus, OrderError, window as offline_window};
 pub use peers::fleet::{Fleet, FleetScope};
 pub use peers::relay_service::RelayService;
 use peers::{availability, exchange, fleet};
@@ -113,6 +115,8 @@ pub struct Parts {
     pub countries: Countries,
     /// Where users and administrators find the `web` listener.
     pub public_url: String,
+    /// Keeps the time of the last lease, and root's orders about offline access.
+    pub offline_file: std::path::PathBuf,
 }
 
 /// The edge of this broker.
@@ -130,6 +134,7 @@ pub struct Edge {
     relay: Relay,
     overload: Arc<Overload>,
     gate: Arc<ground::LeaseGate>,
+    offline: offline::Offline,
     runtime: tokio::runtime::Handle,
     ends: ends::Ends,
     agents: agents::Agents,
@@ -201,11 +206,13 @@ impl Edge {
             limits,
             countries,
             public_url,
+            offline_file,
         } = parts;
         Arc::new(Self {
             name,
             region,
             gate: Arc::new(ground::LeaseGate::new(ground.clone())),
+            offline: offline::Offline::open(offline_file),
             ground,
             anchors,
             tls,
@@ -277,7 +284,7 @@ impl Edge {
     }
 
     /// The jobs that also run on a broker whose edge listener is off.
-    pub fn jobs(self: &Arc<Self>) -> [Job; 9] {
+    pub fn jobs(self: &Arc<Self>) -> [Job; 11] {
         let availability = |edge: Arc<Self>| availability::run(edge.routing.clone(), edge.ground.clone());
         [
             Job::restarting("load-probe", self.clone(), Self::probe_load),
@@ -287,6 +294,8 @@ impl Edge {
             Job::restarting("broker-list", self.clone(), push::keep_list),
             // A restart would forget for how long sessions have been without a lease.
             Job::vital("session-lease", lease::watch(self.clone())),
+            Job::restarting("offline-access", self.clone(), offline::follow_lease),
+            Job::restarting("offline-grants", self.clone(), offline::prepare),
             Job::restarting("drain", self.clone(), drain::follow),
             Job::restarting("stranger-records", self.clone(), strangers::report),
             Job::restarting("denial-records", self.clone(), denials::report),

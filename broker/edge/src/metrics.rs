@@ -26,6 +26,7 @@ const JUDGED: &str = "selvedge_edge_sessions_judged_again_total";
 const PARKED: &str = "selvedge_edge_parked_hops";
 const SPARES: &str = "selvedge_edge_spare_hops";
 const SPARES_USED: &str = "selvedge_edge_spare_hops_used_total";
+const OFFLINE_LEFT: &str = "selvedge_edge_offline_left_seconds";
 
 pub(super) fn describe() {
     describe_gauge!(CONNECTIONS_PENDING, "connections that have not authenticated yet");
@@ -54,7 +55,12 @@ pub(super) fn describe() {
     describe_counter!(JUDGED, "sessions re-evaluated after a change");
     describe_gauge!(SPARES, "spare client-to-connector connections waiting for a session");
     describe_counter!(SPARES_USED, "sessions opened on a spare connection");
+    describe_gauge!(OFFLINE_LEFT, "how long this broker still serves applications without a quorum; 0 if it does not");
     describe_gauge!(PARKED, "idle connector connections waiting for a session");
+}
+
+pub(super) fn offline_left(ms: u64) {
+    gauge!(OFFLINE_LEFT).set(ms as f64 / 1_000.0);
 }
 
 pub(super) fn refused(reason: &'static str) {

@@ -95,6 +95,7 @@ impl Pings {
                     rest_ms: rest.as_millis() as u32,
                     rtt_us: self.rtt.as_micros() as u32,
                     no_lease: false,
+                    offline_ms: 0,
                 });
             }
         }
@@ -108,6 +109,7 @@ impl Pings {
             rest_ms: rest.as_millis() as u32,
             rtt_us: self.rtt.as_micros() as u32,
             no_lease: false,
+            offline_ms: 0,
         })
     }
 

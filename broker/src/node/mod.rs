@@ -254,6 +254,12 @@ impl Broker {
         log.set_retention(config.audit);
         let copies = Copies::open(log.journal().root());
 
+        let offline_file = config.node_dir().join("offline.json");
+        // A copy may lack revocations, and root's orders.
+        if dir.was_copy() && std::fs::remove_file(&offline_file).is_ok() {
+            tracing::warn!("the data directory is a copy: no offline access until this broker has had a lease");
+        }
+
         let (raft, raft_end) = raft_runtime()?;
         let not_before = NotBefore::deferred();
         let hook = edge::Hook::new();
@@ -352,6 +358,7 @@ impl Broker {
             limits: config.limits,
             countries,
             public_url: config.login_url(),
+            offline_file,
         });
         hook.set(edge.clone());
         for job in edge.jobs() {
@@ -432,7 +439,7 @@ impl Broker {
         let owner_token = initialise(&cluster, &config, &mut home).await?;
         tokio::select! {
             registered = register(&cluster, &config, &home) => registered?,
-            fatal = cluster.fatal() => return Err(fatal.into()),
+            fatal = cluster.fatal() => return Err(fail(&edge, fatal)),
         }
         not_before.judge();
         let state = (cluster.clone(), log);
@@ -473,8 +480,7 @@ impl Broker {
             fatal = self.cluster.fatal() => Some(fatal),
         };
         if let Some(fatal) = fatal {
-            tracing::error!(code = fatal.code(), %fatal, "fatal error; stopping this broker");
-            return Err(fatal.into());
+            return Err(fail(&self.edge, fatal));
         }
         // Ends have nowhere else to go, so a lone broker admits sessions to the last.
         let is_lone = self.edge.is_lone();
@@ -491,10 +497,7 @@ impl Broker {
             () = self.edge.only_resumable(), if is_lone => {}
             () = tokio::time::sleep(wait) => {}
             () = now.cancelled() => {}
-            fatal = self.cluster.fatal() => {
-                tracing::error!(code = fatal.code(), %fatal, "fatal error; stopping this broker");
-                return Err(fatal.into());
-            }
+            fatal = self.cluster.fatal() => return Err(fail(&self.edge, fatal)),
         }
         self.edge.begin_drain();
         let cut = self.edge.cut_rest().await;
@@ -614,6 +617,20 @@ async fn register(cluster: &Cluster, config: &Valid, home: &Home) -> Result<(), 
         }
         tokio::time::sleep(REGISTER_RETRY).await;
     }
+}
+
+/// A broker that can no longer be trusted must not serve offline after a restart either.
+fn fail(edge: &Arc<Edge>, fatal: selvedge_cluster::Fatal) -> Error {
+    tracing::error!(code = fatal.code(), %fatal, "fatal error; stopping this broker");
+    // The disk may be what hangs.
+    let edge = edge.clone();
+    let (done, finished) = std::sync::mpsc::channel();
+    std::thread::spawn(move || {
+        edge.forfeit_offline();
+        done.send(())
+    });
+    let _ = finished.recv_timeout(Duration::from_secs(1));
+    fatal.into()
 }
 
 fn web_certificates(

@@ -3,6 +3,7 @@
 mod audit;
 mod cluster;
 mod health;
+mod offline;
 mod routing;
 mod sessions;
 #[cfg(test)]
@@ -246,6 +247,7 @@ fn bounds(deployment: &Deployment, observed: &Observed, expect: Expect) -> Vec<S
         .chain(expect.lag.into_iter().flat_map(|bound| cluster::laggards(deployment, observed, bound.ms())))
         .chain(expect.avoided_within.into_iter().flat_map(|it| cluster::not_avoided(deployment, observed, it.ms())))
         .chain(expect.misrouted.into_iter().flat_map(|most| routing::misrouted(deployment, observed, most)))
+        .chain(expect.offline_within.into_iter().flat_map(|it| offline::offline_access(deployment, observed, it.ms())))
         .chain(expect.reused_within.into_iter().flat_map(|it| not_reused(deployment, observed, it.ms())))
         .collect()
 }

@@ -21,15 +21,15 @@ const BLOCK_INTERVAL: Duration = Duration::from_millis(50);
 /// Time limit for signing in, and for the last bytes to return.
 const WAIT_LIMIT: Duration = Duration::from_secs(30);
 
-/// Runs `faults`, with a transfer from each laptop if the scenario asks for that.
+/// Runs `faults`, with a transfer from each laptop to one of the first `applications`, if the scenario asks for that.
 ///
 /// **Errors** ssh does not work even before the faults.
-pub(crate) async fn during(run: &Run, faults: impl Future<Output = ()>) -> anyhow::Result<()> {
+pub(crate) async fn during(run: &Run, applications: usize, faults: impl Future<Output = ()>) -> anyhow::Result<()> {
     let deployment = &run.lab.deployment;
     let mut opening = Vec::new();
     if let Some(openssh) = &run.openssh {
         for (nth, laptop) in deployment.of_kind(Kind::Laptop).into_iter().enumerate() {
-            opening.push(Transfer::open(run, openssh, laptop, nth % deployment.applications.len()));
+            opening.push(Transfer::open(run, openssh, laptop, nth % applications));
         }
     }
     let opened = async { timeout(WAIT_LIMIT, try_join_all(opening)).await? };

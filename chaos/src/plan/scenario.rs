@@ -35,6 +35,8 @@ pub struct Scenario {
     /// The applications get HTTP health checks.
     #[serde(default)]
     pub(crate) http_checks: bool,
+    /// The first application gets this setting, and all transfers over ssh.
+    pub(crate) offline_for: Option<Time>,
     pub(crate) faults: Vec<Fault>,
     #[serde(default)]
     pub(crate) expect: Expect,
@@ -62,6 +64,8 @@ pub(crate) struct Expect {
     pub(crate) misrouted: Option<usize>,
     /// Time after its fault within which a connector must carry a new session.
     pub(crate) reused_within: Option<Time>,
+    /// Time after which, without a quorum, the application with `offline_for` must work, and no other.
+    pub(crate) offline_within: Option<Time>,
 }
 
 #[derive(Clone, Debug, PartialEq)]

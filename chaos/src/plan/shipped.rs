@@ -16,6 +16,8 @@ pub const SCENARIOS: &[(&str, &str)] = scenarios![
     "leader-killed",
     "all-brokers-killed",
     "region-lost",
+    "two-regions-lost",
+    "offline-region-isolated",
     "minority-partition",
     "one-way-partition",
     "two-brokers-apart",

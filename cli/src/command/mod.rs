@@ -11,7 +11,7 @@ pub mod status;
 
 use std::process::ExitCode;
 
-use selvedge_api::change::{ChangedInfo, EnforcedInfo};
+use selvedge_api::change::{ChangedInfo, EnforcedInfo, OpenConnector};
 use selvedge_api::{List, Verbatim};
 use serde::de::DeserializeOwned;
 use tracing::level_filters::LevelFilter;
@@ -189,7 +189,19 @@ fn say_enforced(enforced: &EnforcedInfo) -> anyhow::Result<()> {
     for agent in &enforced.open_agents {
         output::line(format_args!("  agent {}: not confirmed; see `selvedge health`", output::cell(agent)))?;
     }
+    for connector in &enforced.open_connectors {
+        output::line(format_args!("  {}", offline_risk(connector)))?;
+    }
     Ok(())
+}
+
+fn offline_risk(connector: &OpenConnector) -> String {
+    format!(
+        "connector {}: not confirmed; may carry offline sessions to {} until {} (delete it if its machine is gone)",
+        output::cell(&connector.name),
+        output::cell(&connector.applications.join(", ")),
+        output::moment(connector.until_ms)
+    )
 }
 
 /// Prints a warning to standard error.

@@ -90,7 +90,7 @@ impl Home {
     ) -> Self {
         let (status, needs_login) = (overview.status.as_ref(), overview.needs_login());
         let is_attached = status.is_some_and(|status| !is_offline(status));
-        let outage = status.and_then(|status| status.outage_notice()).map(str::to_owned);
+        let outage = status.and_then(|status| status.outage_notice());
         let heading = match (needs_login, is_attached && outage.is_none()) {
             (true, _) if overview.may_sign_in => "Sign in",
             (false, true) => "Connected",

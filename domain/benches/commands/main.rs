@@ -108,8 +108,8 @@ fn is_measured(body: &Body) -> bool {
         | CreateEnrolKey(_) => true,
         // A few rows, found by their keys.
         Misnamed(()) | InitCluster(_) | Tick(()) | DrainBroker(_) | PutSettings(_) | CompactJournal(_)
-        | KeepJournal(_) | SetAutopilot(_) | SetTime(_) | CreateToken(_) | RecoverOwner(_) | ChangeSync(_)
-        | MoveConnector(_) | Release(_) | RevokeEnrolKey(_) | CertificateIssued(_) | MoveCursors(_)
+        | KeepJournal(_) | SetAutopilot(_) | GrantOffline(_) | SetTime(_) | CreateToken(_) | RecoverOwner(_)
+        | ChangeSync(_) | MoveConnector(_) | Release(_) | RevokeEnrolKey(_) | CertificateIssued(_) | MoveCursors(_)
         | PutCheckpointKey(_) | ReportRollback(_) | AnswerLoginCode(_) | AcceptInvitation(_) | UseAccount(_)
         | SetPhoneAccess(_) | SetPhoneKey(_) | OrderCertificate(_) | ReportInventory(_) | SetMode(_)
         | ConfirmMode(_) | PublishSigningKey(_) | Join(_) | Leave(_) => false,

@@ -61,7 +61,7 @@ pub fn row(event: &Event) -> Value {
             "inclusive": r.inclusive, "connector_groups": ids(&r.connector_groups), "groups": ids(&r.groups),
             "idle_ms": r.idle_ms, "absolute_ms": r.absolute_ms, "health_checks": r.health_checks(),
             "confined_to": r.confined_to, "disabled_by_lead": r.disabled_by_lead,
-            "check": r.check, "balance": r.balance, "weights": r.weights,
+            "check": r.check, "balance": r.balance, "weights": r.weights, "offline_ms": r.offline_ms,
             "disabled": r.disabled, "hold_ms": r.hold_ms(), "regions": r.regions, "preferred_regions": r.preferred_regions,
             "owners": r.owners.iter().map(|owner| &owner.name).collect::<Vec<_>>(), "published_by": r.published_by,
         }),

@@ -297,6 +297,9 @@ pub enum Body {
     /// Turns the autopilot on or off, or changes its settings.
     #[prost(message, tag = "200")]
     SetAutopilot(SetAutopilot),
+    /// Extends the offline grants of connectors, and deletes those that ended long ago.
+    #[prost(message, tag = "201")]
+    GrantOffline(GrantOffline),
     /// Renames an administrator token.
     #[cfg(feature = "next")]
     #[prost(message, tag = "1000")]
@@ -324,7 +327,7 @@ impl Body {
         match self {
             #[cfg(feature = "next")]
             Self::RenameToken(_) => 6,
-            Self::SetAutopilot(_) => 5,
+            Self::SetAutopilot(_) | Self::GrantOffline(_) => 5,
             Self::Apply(apply)
                 if apply.puts.iter().flat_map(|put| &put.object).any(crate::spec::Object::needs_version_5) =>
             {
@@ -423,6 +426,7 @@ impl Body {
             Self::ShareChallenge(_)
             | Self::ReportRollback(_)
             | Self::RecordSightings(_)
+            | Self::GrantOffline(_)
             | Self::CreatePortalToken(CreatePortalToken { login: Some(_), .. })
             | Self::RevokePortalToken(RevokePortalToken { login: Some(_), .. }) => Some(BrokerRole::Edge),
             Self::RecoverOwner(_) | Self::RecoverFromTheft(_) | Self::RewindTime(_) => Some(BrokerRole::Voter),

@@ -33,7 +33,8 @@ pub(crate) use cluster::remember::Memory;
 use cluster::remember::forget_all;
 use cluster::{ca, checkpoint, epoch, forget, rewind, secret, theft, web_certificate};
 use machines::{
-    agent, availability, delete, enrol, ephemeral, phone, posture, readmission, retire, session, sighting, update,
+    agent, availability, delete, enrol, ephemeral, offline, phone, posture, readmission, retire, session, sighting,
+    update,
 };
 pub use people::login::REFRESH_TOKEN;
 use people::{
@@ -603,6 +604,7 @@ fn dispatch(draft: &mut Draft, body: &Body) -> Result<(), Rejected> {
         Body::AcceptInvitation(accept) => account::accept(draft, accept),
         Body::RecordAlerts(alerts) => alert::record(draft, alerts),
         Body::RecordSightings(seen) => sighting::record(draft, seen),
+        Body::GrantOffline(grant) => offline::grant(draft, &grant.connectors),
         Body::CutSessions(cut) => session::cut(draft, cut),
         Body::ChangePasskeys(change) => passkey::change(draft, change),
         Body::UseAccount(used) => account::record_use(draft, used),

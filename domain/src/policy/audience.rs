@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use super::index::{Loaded, Scope};
 use super::reach::members;
 use super::{PolicyIndex, Principal};
+use crate::decide::policy::delegation::destinations::{DestinationSet, Destinations};
 use crate::event::Event;
 use crate::id::Id;
 use crate::name::{Host, Pattern};
@@ -97,6 +98,29 @@ impl Edits {
             }
         }
         Some(audience)
+    }
+
+    /// Returns true if the edits may have changed who reaches these applications.
+    pub(crate) fn concern(&self, state: &State, applications: &BTreeSet<Id>) -> bool {
+        let mut own = DestinationSet::default();
+        applications.iter().filter_map(|id| state.by_id(*id)).for_each(|it| own.add(&Destinations::of(&it)));
+        let overlaps =
+            |it: &Segment| applications.contains(&it.id()) || Destinations::of(it).first_shared(&own).is_some();
+        // A deny on a network also covers the names that resolve into it.
+        let may_cover = |it: &Segment| overlaps(it) || !it.networks.is_empty();
+        let has_bearing = |loaded: Loaded| {
+            let is_related = |it: &Segment| if loaded.forbids() { may_cover(it) } else { overlaps(it) };
+            loaded.resources().iter().any(|scope| match scope {
+                Scope::Entity(id, "Segment") => state.by_id(*id).is_some_and(|it| is_related(&it)),
+                Scope::Entity(id, "SegmentGroup") => {
+                    state.rows::<Segment>().any(|it| it.groups.contains(id) && is_related(&it))
+                }
+                _ => true,
+            })
+        };
+        !self.awaited.is_empty()
+            || self.segments.iter().any(may_cover)
+            || self.policies.iter().cloned().map(Loaded::new).any(has_bearing)
     }
 
     /// Takes the earlier versions from a revision. Returns false if that has changed anything else too.

@@ -80,6 +80,7 @@ pub(crate) use reach::members;
 pub use reach::{might_be_reached, might_reach, surely_reached, workloads_that_might_reach};
 pub use repeat::{Inputs, changed_profiles};
 pub use schema::{DEREFERENCES_MAX, SCHEMA};
+pub(crate) use short::seconds as parse_seconds;
 pub use step_up::{StepUp, step_up};
 pub use talk::{Talk, TalkPolicies, is_about_talk};
 pub(crate) use template::{context_path, reads_login_strength};

@@ -216,7 +216,7 @@ fn set(texts: &[String]) -> String {
 }
 
 /// Parses `90s`, `30m`, `12h` or `7d`.
-fn seconds(field: &str, text: &str) -> Result<u64, String> {
+pub(crate) fn seconds(field: &str, text: &str) -> Result<u64, String> {
     let wrong = || format!("`{field}: {text}` must be a duration such as `30m`, `12h` or `7d`");
     let text_end = text.len().checked_sub(1).filter(|end| text.is_char_boundary(*end)).ok_or_else(wrong)?;
     let (number, unit) = text.split_at(text_end);

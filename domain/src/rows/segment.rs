@@ -123,12 +123,18 @@ pub struct Segment {
     /// Empty, or one for each of `connector_groups`. Since version 5.
     #[prost(uint32, repeated, tag = "34")]
     pub weights: Vec<u32>,
+    /// How long it stays reachable without a quorum; 0 if it does not. Since version 5.
+    #[prost(uint64, tag = "35")]
+    pub offline_ms: u64,
 }
 by_id!(Segment, Table::Segment, |r| {
     let mut keys = vec![IndexKey::name(&r.name)];
     keys.extend(super::transition::disabled_keys(r.id(), r.disabled, &r.former_names));
     if !r.networks.is_empty() {
         keys.push(IndexKey::Shared(Segment::with_networks(), r.id()));
+    }
+    if r.offline_ms > 0 {
+        keys.push(IndexKey::Shared(Segment::with_offline_access(), r.id()));
     }
     if !r.published_by.is_empty() {
         keys.push(IndexKey::Shared(Segment::of_publisher(&r.published_by), r.id()));
@@ -140,6 +146,11 @@ impl Segment {
     /// The index key of the segments that have networks.
     pub(crate) fn with_networks() -> Shared {
         Shared::awaited("Network", "")
+    }
+
+    /// The index key of the segments that have `offline_for`.
+    pub(crate) fn with_offline_access() -> Shared {
+        Shared::awaited("Offline", "")
     }
 
     /// The index key of the segments that a join rule has published.
@@ -211,6 +222,7 @@ impl Segment {
             owners: self.owners.iter().map(|owner| name_now(state, owner)).collect(),
             internet: self.internet,
             hold_s: self.hold_s,
+            offline_for: crate::offline::setting_text(self.offline_ms),
             regions: self.regions.clone(),
             preferred_regions: self.preferred_regions.clone(),
             published_by: self.published_by.clone(),

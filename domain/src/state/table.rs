@@ -176,6 +176,8 @@ tables! {
     PhoneAccess = 61: rows::PhoneAccess,
     /// Recent logouts at OpenID providers.
     RecentLogout = 62: rows::RecentLogout,
+    /// Until when connectors may carry sessions without a quorum.
+    OfflineGrant = 63: rows::OfflineGrant,
 }
 
 /// A secondary index key of a row.

@@ -37,6 +37,6 @@ commands! {
         Availability MoveCursors CompactJournal KeepJournal PutSealingKey AddSecretKey ShareSecretKey ResealSecrets
         RequestReadmission Readmit Retire RecoverFromTheft ChangeUpdates AdvanceUpdate
         CertificateIssued MoveConnector DeleteConnector AssignAddress ReportInventory SetMode ConfirmMode CutSessions
-        PutCheckpointKey ReportRollback RecordAlerts RecordMail RecordSightings ChangeSync SetAutopilot
+        PutCheckpointKey ReportRollback RecordAlerts RecordMail RecordSightings ChangeSync SetAutopilot GrantOffline
         ConfirmLogins AskLoginCode AnswerLoginCode ChangePasskeys UseAccount OrderCertificate PublishSigningKey ShareChallenge;
 }

@@ -40,6 +40,7 @@ mod log_services;
 mod login;
 mod mail_server;
 mod membership;
+mod offline;
 mod openapi;
 mod opening;
 mod operators;

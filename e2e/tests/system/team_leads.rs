@@ -73,6 +73,8 @@ fn released_build_d7d5ee2_keeps_what_a_team_lead_manages_with_the_cli() {
     talk(&mut other);
     lead(deployment, "app rename ledger books");
     lead(deployment, "app set books --host books.pay.internal --port 8443");
+    let offline = as_lead(deployment, "app set books --offline-for 1h").output().unwrap();
+    assert!(said(&offline).contains("leads cannot change `offline_for`"), "{}", said(&offline));
     lead(deployment, "app disable books");
 
     let old = released_build("d7d5ee2");

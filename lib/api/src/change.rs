@@ -1,6 +1,7 @@
 //! What the answer to every change says about it.
 
 use selvedge_domain::Id;
+use selvedge_domain::offline::Outstanding;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -18,7 +19,7 @@ pub struct ChangedInfo {
 /// Which brokers enforce a change.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct EnforcedInfo {
-    /// True if every broker and agent enforces the change: from now on, no data that it forbids gets through.
+    /// True if every broker, agent and connector enforces the change: from now on, no data that it forbids gets through.
     pub complete: bool,
     /// Brokers that enforce the change.
     pub receipts: Vec<ReceiptInfo>,
@@ -28,6 +29,10 @@ pub struct EnforcedInfo {
     #[serde(default)]
     #[schema(required = true)]
     pub open_agents: Vec<String>,
+    /// If the change concerns applications with `offline_for`: the connectors that have not confirmed it.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub open_connectors: Vec<OpenConnector>,
 }
 
 /// A broker that enforces a change.
@@ -53,4 +58,24 @@ pub struct OpenInfo {
     pub name: String,
     /// The broker may act on the previous state until this time at the latest: cluster time in milliseconds.
     pub until_ms: u64,
+}
+
+/// A connector that may still carry offline sessions for a broker that lacks a change.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct OpenConnector {
+    /// Its ID.
+    #[schema(value_type = String)]
+    pub connector: Id,
+    /// Its name.
+    pub name: String,
+    /// Names of the applications.
+    pub applications: Vec<String>,
+    /// It stops by this time at the latest: cluster time in milliseconds.
+    pub until_ms: u64,
+}
+
+impl From<Outstanding> for OpenConnector {
+    fn from(Outstanding { connector, name, applications, until_ms }: Outstanding) -> Self {
+        Self { connector, name, applications, until_ms }
+    }
 }

@@ -285,6 +285,9 @@ pub struct About {
     /// The address that was connected to, if the connection left from a gateway.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub destination: String,
+    /// The broker had no lease, and admitted it by the application's `offline_for`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub offline: bool,
 }
 
 /// A session was admitted.
@@ -587,6 +590,9 @@ pub struct EnforceReceipt {
     pub how: String,
     /// Cluster time.
     pub at_ms: u64,
+    /// The connectors that had not confirmed it, through which this broker may still serve offline by an older state.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub open_connectors: Vec<crate::change::OpenConnector>,
 }
 
 /// A user requested access that somebody has to approve. The answer is an `admin.change`.

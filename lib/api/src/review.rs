@@ -49,6 +49,9 @@ pub struct Review {
     pub entitled: Vec<Entitled>,
     /// For a user: everybody who has or had that name.
     pub leavers: Vec<Leaver>,
+    /// `offline_for` of the applications in this review that have it, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub offline_for: BTreeMap<String, String>,
     /// After a planned CA rotation: the certificates that lead to older cluster fingerprints, each DER in base64.
     // Not beside the signature, where older CLIs refuse unknown fields.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -161,7 +164,10 @@ impl Review {
             since.join(", ")
         );
         let missing = self.missing.iter().map(|name| format!("Incomplete: records of broker {name} are missing."));
-        [made].into_iter().chain(missing).chain(self.caveats.clone()).collect()
+        let offline = self.offline_for.iter().map(|(name, period)| {
+            format!("{name} has offline access: without a quorum, a revocation can take up to {period}.")
+        });
+        [made].into_iter().chain(missing).chain(self.caveats.clone()).chain(offline).collect()
     }
 
     /// The headings of [`Self::rows`].

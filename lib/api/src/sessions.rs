@@ -37,6 +37,10 @@ pub struct SessionInfo {
     #[serde(default)]
     #[schema(required = true)]
     pub paused: bool,
+    /// True if the broker has admitted it without a quorum, by the application's `offline_for`.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub offline: bool,
     /// How long each phase took until data could flow, once it can.
     pub setup: Option<Setup>,
 }

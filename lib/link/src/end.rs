@@ -245,6 +245,7 @@ impl End {
                 feature::RESTS,
                 feature::AUTHORITIES,
                 feature::INSTANCES,
+                feature::OFFLINE,
             ]
             .map(str::to_owned)
             .into(),
@@ -561,7 +562,7 @@ pub struct Fence {
 
 impl Fence {
     /// Extends the deadline; never shortens it.
-    pub(crate) fn extend(&self, until_ms: u64) {
+    pub fn extend(&self, until_ms: u64) {
         self.until_ms.fetch_max(until_ms, Ordering::AcqRel);
         if self.ended.load(Ordering::Acquire) {
             self.until_ms.store(0, Ordering::Release);
@@ -570,9 +571,10 @@ impl Fence {
     }
 
     /// Closes the fence for good, whatever the broker reports.
-    fn end(&self) {
+    pub fn end(&self) {
         self.ended.store(true, Ordering::Release);
         self.until_ms.store(0, Ordering::Release);
+        self.extended.notify_waiters();
     }
 
     /// Opens the fence by the remaining lease that a `Dial` reports, to cover the time until this end has asked for
@@ -584,13 +586,25 @@ impl Fence {
     }
 
     /// Returns true if `now_ms` is before the deadline.
-    pub(crate) fn is_open(&self, now_ms: u64) -> bool {
+    pub fn is_open(&self, now_ms: u64) -> bool {
         now_ms < self.until_ms.load(Ordering::Acquire)
     }
 
     /// The deadline.
     pub(crate) fn until_ms(&self) -> u64 {
         self.until_ms.load(Ordering::Acquire)
+    }
+
+    /// Returns as soon as the deadline has passed, or the fence was closed.
+    pub async fn closed(&self) {
+        loop {
+            // Registers before reading the deadline, so that no change is missed.
+            let changed = self.extended.notified();
+            match self.until_ms().saturating_sub(clock::boot_ms()) {
+                0 => return,
+                left_ms => _ = timeout(Duration::from_millis(left_ms), changed).await,
+            }
+        }
     }
 
     /// Waits for the next extension.

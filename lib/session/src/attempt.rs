@@ -276,6 +276,7 @@ async fn once(
         grant: client.2.to_vec(),
         forwarded: client.3.clone(),
         resumable: true,
+        may_be_offline: true,
         resume: None,
     };
     let opening = async {

@@ -115,6 +115,8 @@ struct Opening {
     forwarded: Option<String>,
     #[serde(default)]
     resumable: bool,
+    #[serde(default)]
+    may_be_offline: bool,
     /// The guest understands [`Reply::Overloaded`].
     #[serde(default)]
     backs_off: bool,
@@ -142,6 +144,8 @@ enum Reply {
         hold_ms: u64,
         #[serde(default)]
         started_ms: u64,
+        #[serde(default)]
+        offline: bool,
     },
     Refused {
         code: u32,
@@ -295,11 +299,34 @@ async fn open(
     resume: Option<Resume>,
     stream: &mut BufReader<Accepted>,
 ) -> io::Result<Reply> {
-    let Opening { host, port, transport, traceparent, initiator, avoid, program, forwarded, resumable, backs_off } =
-        opening;
+    let Opening {
+        host,
+        port,
+        transport,
+        traceparent,
+        initiator,
+        avoid,
+        program,
+        forwarded,
+        resumable,
+        may_be_offline,
+        backs_off,
+    } = opening;
     let (source, grant) = (String::new(), Vec::new());
-    let wish =
-        Wish { host, port, transport, traceparent, initiator, program, forwarded, source, grant, resumable, resume };
+    let wish = Wish {
+        host,
+        port,
+        transport,
+        traceparent,
+        initiator,
+        program,
+        forwarded,
+        source,
+        grant,
+        resumable,
+        may_be_offline,
+        resume,
+    };
     let Begun { broker, way, ticket, mut answer, .. } = match own.begin(&wish, avoid, None).await {
         Ok(begun) => begun,
         Err(Error::Overloaded { retry_after_ms }) if backs_off => return Ok(Reply::Overloaded { retry_after_ms }),
@@ -308,8 +335,8 @@ async fn open(
     let Broker { node, name, host, edge, web, .. } = broker;
     write(stream, &Reply::Lane { node, name, host, edge, web, way, ticket: hex::encode(ticket.as_bytes()) }).await?;
     Ok(match answer.verdict().await {
-        Verdict::Opened(Opened { session, connector, hold_ms, started_ms, .. }) => {
-            Reply::Opened { session: hex::encode(session), connector, hold_ms, started_ms }
+        Verdict::Opened(Opened { session, connector, hold_ms, started_ms, offline, .. }) => {
+            Reply::Opened { session: hex::encode(session), connector, hold_ms, started_ms, offline }
         }
         Verdict::Refused(OpenRefused { code, denial, retry_after_ms, remedy, overloaded, .. }) => {
             Reply::Refused { code, denial, retry_after_ms, remedy, overloaded }
@@ -387,8 +414,19 @@ impl Guest {
     }
 
     pub(super) async fn begin(mut self, wish: &Wish, avoid: Option<u64>) -> Result<Begun, Error> {
-        let Wish { host, port, transport, traceparent, initiator, program, forwarded, resumable, resume, .. } =
-            wish.clone();
+        let Wish {
+            host,
+            port,
+            transport,
+            traceparent,
+            initiator,
+            program,
+            forwarded,
+            resumable,
+            may_be_offline,
+            resume,
+            ..
+        } = wish.clone();
         let opening = Opening {
             host,
             port,
@@ -399,6 +437,7 @@ impl Guest {
             program,
             forwarded,
             resumable,
+            may_be_offline,
             backs_off: true,
         };
         let question = match resume {
@@ -508,9 +547,9 @@ impl Guest {
 
     pub(super) async fn verdict(&mut self) -> Verdict {
         match read(&mut self.stream).await {
-            Ok(Reply::Opened { session, connector, hold_ms, started_ms }) => {
+            Ok(Reply::Opened { session, connector, hold_ms, started_ms, offline }) => {
                 let session = hex::decode(session).unwrap_or_default();
-                Verdict::Opened(Opened { session, connector, hold_ms, started_ms, ..Opened::default() })
+                Verdict::Opened(Opened { session, connector, hold_ms, started_ms, offline, ..Opened::default() })
             }
             Ok(Reply::Refused { code, denial, retry_after_ms, remedy, overloaded }) => Verdict::Refused(OpenRefused {
                 code,

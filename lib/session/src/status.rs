@@ -79,9 +79,13 @@ impl Status {
     }
 
     /// What to tell the user if none of the attached brokers has a quorum.
-    pub fn outage_notice(&self) -> Option<&'static str> {
+    pub fn outage_notice(&self) -> Option<String> {
         let is_outage = !self.brokers.is_empty() && self.brokers.iter().all(|broker| broker.no_quorum);
-        is_outage.then_some("the brokers have no quorum, so sessions are paused or refused: tell your administrator")
+        let consequence = match self.brokers.iter().filter_map(|broker| broker.offline_ms).max() {
+            Some(left_ms) => format!("only applications with offline access work, for at most {}", span(left_ms)),
+            None => "sessions are paused or refused".to_owned(),
+        };
+        is_outage.then(|| format!("the brokers have no quorum, so {consequence}: tell your administrator"))
     }
 
     /// What to tell the user if brokers have recently refused sessions for load.
@@ -187,6 +191,7 @@ impl fmt::Display for Status {
         for broker in &self.brokers {
             let rtt_ms = broker.rtt_us as f64 / 1_000.0;
             let state = match (broker.no_quorum, broker.usable) {
+                (true, _) if broker.offline_ms.is_some() => "no quorum, offline access",
                 (true, _) => "no quorum",
                 (false, true) => "connected",
                 (false, false) => "draining",

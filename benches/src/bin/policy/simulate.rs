@@ -122,6 +122,7 @@ fn open(number: u64, about: u64, inputs: &str) -> anyhow::Result<SessionOpen> {
             destination: String::new(),
             segment_group: String::new(),
             connector_address: "192.0.2.8".to_owned(),
+            offline: false,
         },
         position: Id::new(1, 1),
         revision: 1,

@@ -44,6 +44,7 @@ pub fn samples(now_ms: u64) -> Vec<Record> {
         connector: text("0-4"),
         connector_name: text("test-connector"),
         connector_address: text("192.0.2.2"),
+        offline: false,
         segment_group: text("tests"),
         started_ms: now_ms,
         trace: "0".repeat(32),
@@ -193,7 +194,13 @@ pub fn samples(now_ms: u64) -> Vec<Record> {
             changes: vec![change(json!({ "tcp": ["443"] }), json!({ "tcp": ["443", "8443"] }))],
             ..Default::default()
         }),
-        Record::EnforceReceipt(EnforceReceipt { position, broker: 1, how: text("reported"), at_ms: now_ms }),
+        Record::EnforceReceipt(EnforceReceipt {
+            open_connectors: Vec::new(),
+            position,
+            broker: 1,
+            how: text("reported"),
+            at_ms: now_ms,
+        }),
         Record::AccessRequested(Box::new(AccessRequested {
             actor: text("user/0-1"),
             actor_name: text("test@selvedge.invalid"),

@@ -134,6 +134,12 @@ const SEGMENT: Layout = &[
                 Whole,
                 "Seconds an interrupted session waits to resume. Default: 120",
             ),
+            optional(
+                "offline_for",
+                "Offline access",
+                Text,
+                "Stay reachable without a quorum, such as for 8h. Revocations can take as long. Default: off",
+            ),
             optional("inclusive", "Also match broader applications for these hosts", Flag, ""),
             optional("internet", "Internet destinations (egress)", Flag, "For workloads behind gateways"),
         ],

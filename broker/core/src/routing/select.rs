@@ -98,4 +98,22 @@ impl Routing {
         let choice = table.select(&request);
         Selection { choice: self.without_overloaded(choice), table, request }
     }
+
+    /// The same without a lease: through this broker, and one of the connectors that accept offline sessions from it.
+    pub fn select_offline(
+        &self,
+        state: &State,
+        segment: Id,
+        endpoint: &Endpoint,
+        asker: Asker<'_>,
+        accepting: &[Id],
+    ) -> Selection {
+        let mut question = self.question(&self.soft.lock(), state, self.node, segment, &target_of(endpoint));
+        question.brokers.retain(|it| it.node == self.node);
+        question.brokers.iter_mut().for_each(|it| it.fresh = true);
+        question.connectors.retain(|it| accepting.contains(&it.id));
+        let table = Arc::new(path::Table::new(question));
+        let request = Request { rtts_ms: Vec::new(), affinity: asker.affinity(segment, endpoint), seed: 0 };
+        Selection { choice: table.select(&request), table, request }
+    }
 }

@@ -16,7 +16,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::reachable::{ANY_LABEL, own_address};
-use super::resolve::{Reach, is_within_limit, reach};
+use super::resolve::{Reach, is_within_limit, reach, reach_offline};
 use crate::Edge;
 use crate::caller::standing::Caller;
 use crate::registry::ends::End;
@@ -58,7 +58,7 @@ async fn list(edge: &Arc<Edge>, end: &End) -> Result<Catalogue, &'static str> {
     let is_valid =
         |caller: &Caller| caller.behind.is_none() && caller.check(&edge.ground.state(), edge.ground.now_ms()).is_ok();
     let caller = end.caller.clone().filter(is_valid).ok_or("this device is not signed in")?;
-    if !edge.ground.lease_open() {
+    if !edge.ground.lease_open() && !edge.is_offline() {
         return Err("this broker has lost contact with the cluster");
     }
     // An end has one place in the queue, however often it asks.
@@ -82,6 +82,7 @@ fn of(edge: &Edge, caller: &Caller) -> Catalogue {
     };
     let networks: BTreeSet<_> = segments.iter().flat_map(networks_of).collect();
     let mut catalogue = Catalogue::default();
+    let reach = if edge.ground.lease_open() { reach } else { reach_offline };
     for segment in &segments {
         let names = segment.hosts.iter().filter_map(|text| match Pattern::parse(text).ok()? {
             Pattern::Exact(name) => Some((text.clone(), Host::Name(name))),

@@ -183,7 +183,7 @@ impl Ping<'_> {
             Refusal::OldLogin(..) => SessionCode::Reauthenticate.as_str(),
             Refusal::Unapproved(_) => SessionCode::Approval.as_str(),
             Refusal::Posture(_) => SessionCode::Posture.as_str(),
-            Refusal::NotPresented | Refusal::Removed => return,
+            Refusal::NotPresented | Refusal::Removed | Refusal::NoQuorum(_) => return,
         };
         denial.no_such_name(reason).await;
     }

@@ -52,7 +52,7 @@ pub(crate) async fn resolve(edge: Arc<Edge>, end: Arc<End>, ask: Resolve) {
         && needs_lease(&edge, Some(asker), Host::parse(&host))
     {
         // Without an address, the program opens no session that could be recorded instead.
-        edge.record_no_quorum(asker, &Open { host: host.clone(), ..Open::default() });
+        edge.record_no_quorum(asker, &Open { host: host.clone(), ..Open::default() }, "");
         answer.busy = true;
     }
     let mut pending = None;
@@ -126,6 +126,9 @@ async fn number(edge: &Edge, caller: &Caller, host: &str) -> Option<u32> {
     if let Some(row) = find().filter(is_fresh) {
         return Some(row.number);
     }
+    if !edge.ground.lease_open() {
+        return find().map(|row| row.number);
+    }
     let principal = caller.principal.id();
     if let Err(error) = edge.ground.propose(Body::AssignAddress(AssignAddress { name: name.clone(), principal })).await
     {
@@ -139,10 +142,11 @@ fn address(edge: &Arc<Edge>, caller: &Caller, host: &str, wants_number: bool) ->
     let state = edge.ground.state();
     let host = Host::parse(host).ok()?;
     let Host::Name(name) = &host else { return None };
-    if !edge.ground.lease_open() || caller.check(&state, edge.ground.now_ms()).is_err() {
-        return None;
-    }
-    let reach = reach(edge, &state, caller, &host);
+    caller.check(&state, edge.ground.now_ms()).ok()?;
+    let reach = match edge.ground.lease_open() {
+        true => reach(edge, &state, caller, &host),
+        false => Some(reach_offline(edge, &state, caller, &host)).filter(|it| !it.allowed.is_empty())?,
+    };
     let groups: Vec<Id> = reach.segments().flat_map(|segment| segment.connector_groups.clone()).collect();
     let healthy = edge.routing.any_healthy(&state, &groups);
     let indexes = edge.decider.indexes(&state);
@@ -246,13 +250,20 @@ pub(crate) fn reach(edge: &Edge, state: &State, caller: &Caller, host: &Host) ->
                 continue;
             }
             Err(Refusal::Policy(verdict)) => *verdict,
-            Err(Refusal::Caller(_) | Refusal::NotPresented | Refusal::Removed) => continue,
+            Err(Refusal::Caller(_) | Refusal::NotPresented | Refusal::Removed | Refusal::NoQuorum(_)) => continue,
         };
         reach.good_until_ms = reach.good_until_ms.min(verdict.good_until_ms);
         let segment = verdict.segment.filter(|_| verdict.allowed).and_then(|id| state.by_id::<Segment>(id));
         reach.allowed.extend(segment.filter(|segment| !segment.internet).map(|segment| (range, segment)));
     }
     reach
+}
+
+/// The part of [`reach`] that this broker serves without a lease.
+pub(crate) fn reach_offline(edge: &Edge, state: &State, caller: &Caller, host: &Host) -> Reach {
+    let mut reach = reach(edge, state, caller, host);
+    reach.allowed.retain(|(_, segment)| edge.serves_offline(state, segment, caller.principal));
+    Reach { blocked: Vec::new(), unapproved: Vec::new(), ..reach }
 }
 
 /// The synthetic address of a name: the same at every broker, different for each name, and in one `/48` for the cluster,
@@ -316,7 +327,14 @@ fn why(edge: &Edge, end: &End, ask: &Why) -> String {
         return "sign in again (`selvedge client login`): the sign-in or the device is no longer valid".into();
     }
     if !edge.ground.lease_open() {
-        return "this broker has lost contact with the cluster; try another broker".into();
+        let allowed = Host::parse(&ask.host).map(|host| reach_offline(edge, &state, caller, &host).allowed);
+        let ports = BTreeSet::from_iter(allowed.iter().flatten().map(|(it, _)| (it.transport, it.first, it.last)));
+        return match ports.is_empty() {
+            true => "this broker has lost contact with the cluster; try another broker".into(),
+            false => {
+                format!("the cluster has no quorum, but you may use {} through offline access", ports_text(&ports))
+            }
+        };
     }
     let (Ok(host), Ok(port)) = (Host::parse(&ask.host), u16::try_from(ask.port)) else {
         return "not a valid host and port".into();

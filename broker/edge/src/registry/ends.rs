@@ -48,7 +48,7 @@ pub(crate) struct Delivery {
     pub(crate) number: u64,
     /// The position of the last rules and when they were sent, until the agent confirms them.
     pub(crate) unconfirmed: Option<(Id, Instant)>,
-    /// The agent enforces the rules of this position.
+    /// The agent enforces the rules of this position, or the connector has confirmed it for offline access.
     pub(crate) enforced: Option<Id>,
     /// The rules of its site are too large for it.
     pub(crate) is_too_large: bool,
@@ -91,6 +91,8 @@ pub(crate) struct End {
     pub(crate) wake: Notify,
     /// For an agent: how far its rules have got.
     pub(crate) rules: Mutex<Delivery>,
+    /// For a connector: when it last said which applications it carries offline for this broker, and those.
+    pub(crate) offline: Mutex<Option<(Instant, Vec<Id>)>>,
     pub(crate) in_flight: Arc<Semaphore>,
     pub(crate) moving: Arc<Semaphore>,
     /// One permit for each unused ticket that a client may have. An overloaded broker withholds some.
@@ -156,6 +158,7 @@ impl End {
             rests_until: Mutex::new(Instant::now()),
             wake: Notify::new(),
             rules: Mutex::default(),
+            offline: Mutex::default(),
             in_flight: Arc::new(Semaphore::new(OPENS_IN_FLIGHT_MAX)),
             moving: Arc::new(Semaphore::new(MOVING_MAX)),
             ticket_window: Arc::new(Semaphore::new(TICKETS_PER_STREAM_MAX)),

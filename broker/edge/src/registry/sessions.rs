@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::leg::Leg;
 use crate::caller::standing::Caller;
+use crate::ground::OfflineGate;
 use crate::limits::Limits;
 use crate::metrics;
 use crate::splice::Counters;
@@ -32,6 +33,10 @@ pub(crate) struct Session {
     /// Which of its hops this is, and what its connector says about it.
     pub(crate) leg: Leg,
     pub(crate) caller: Caller,
+    /// Its caller supports offline access.
+    pub(crate) may_be_offline: bool,
+    /// Set if this leg is admitted without a lease.
+    pub(crate) offline: Option<Arc<OfflineGate>>,
     pub(crate) endpoint: Endpoint,
     /// The real address that a workload has dialled at its gateway.
     pub(crate) dialled: OnceLock<Endpoint>,
@@ -113,6 +118,8 @@ impl Session {
         Self {
             id,
             leg: Leg::first(),
+            may_be_offline: false,
+            offline: None,
             let_go: cut.child_token(),
             caller,
             endpoint,
@@ -256,6 +263,7 @@ impl From<&Session> for SessionInfo {
             up_bytes,
             down_bytes,
             paused: session.leg.is_paused(),
+            offline: session.offline.is_some(),
             carried: session.carried.load(Ordering::Relaxed),
             setup: session.setup.get().copied(),
         }

@@ -145,6 +145,10 @@ impl Caller {
 pub(crate) async fn answer(edge: Arc<Edge>, end: Arc<End>, visit: Visit) {
     let answer = match end.in_flight.clone().try_acquire_owned() {
         Ok(_permit) if edge.ground.lease_open() => visited(&edge, &end, &visit).await,
+        // A broker with a lease may know better, so nothing is refused for good.
+        Ok(_permit) if is_served_offline(&edge, &end, &visit) == Some(true) => {
+            visited(&edge, &end, &visit).await.map_err(|_| SessionCode::Busy)
+        }
         _ => Err(SessionCode::Busy),
     };
     let answer = answer.unwrap_or_else(|code| VisitAnswer {
@@ -153,6 +157,21 @@ pub(crate) async fn answer(edge: Arc<Edge>, end: Arc<End>, visit: Visit) {
         ..VisitAnswer::default()
     });
     end.send(Out::VisitAnswer(VisitAnswer { request: visit.request, ..answer }));
+}
+
+/// Without a lease, a phone keeps its tunnel, and a visitor is identified at the applications that offline access covers.
+fn is_served_offline(edge: &Edge, end: &End, visit: &Visit) -> Option<bool> {
+    match visit.purpose() {
+        VisitPurpose::Phone => Some(edge.is_offline()),
+        VisitPurpose::Identify => {
+            let (caller, state) = (edge.visitor(end, &visit.source, &visit.grant).ok()?, edge.ground.state());
+            caller.check(&state, edge.ground.now_ms()).ok()?;
+            let endpoint = caller.application(&state)?.endpoint(&state).ok()?;
+            let segment = state.by_id(edge.decide(&state, &caller, &endpoint).ok()?.segment?)?;
+            Some(edge.serves_offline(&state, &segment, caller.principal))
+        }
+        _ => None,
+    }
 }
 
 async fn visited(edge: &Edge, end: &End, visit: &Visit) -> Result<VisitAnswer, SessionCode> {

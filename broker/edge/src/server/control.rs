@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::future::OptionFuture;
 use futures::stream::{BoxStream, StreamExt as _};
 use selvedge_broker_audit::clipped;
 use selvedge_broker_core::overload::Level;
@@ -14,8 +15,8 @@ use selvedge_proto::control::{
     self as wire, FromBroker, FromEnd, Hello, LeaseLeft, Ping, Pong, Renewed, UpdateStatus, Upgrade, control_server,
 };
 use selvedge_proto::feature::{
-    AUTHORITIES, DIALLED_ADDRESS, INSTANCES, KEEPS_DIRECT, PHONES, RESTS, RESUME, RULES_IN_PARTS, STAYS_ATTACHED,
-    WEB_APPLICATIONS_3,
+    AUTHORITIES, DIALLED_ADDRESS, INSTANCES, KEEPS_DIRECT, OFFLINE, PHONES, RESTS, RESUME, RULES_IN_PARTS,
+    STAYS_ATTACHED, WEB_APPLICATIONS_3,
 };
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::Kind;
@@ -36,7 +37,7 @@ use crate::registry::outbox::Outbox;
 use crate::roles::sightings::Presence;
 use crate::roles::{agents, branding, portal_settings, portals, posture};
 use crate::session::{dial, egress, keep, lease, opens, silence};
-use crate::{Edge, metrics, told};
+use crate::{Edge, metrics, offline, told};
 
 /// Supported versions of the control protocol.
 pub const PROTOCOL: std::ops::RangeInclusive<u32> = 1..=1;
@@ -115,6 +116,8 @@ async fn serve(edge: Arc<Edge>, attached: Attached, subject: Id, mut incoming: S
 struct Features {
     can_rest: bool,
     follows_authorities: bool,
+    /// Its checkpoint is ahead of this broker, which could not ask a quorum why.
+    is_unexamined: bool,
 }
 
 /// Exchanges hellos, attaches the end, and tells it what it needs. Also returns its features, and
@@ -140,7 +143,11 @@ async fn greet(
         return Err("wrong_role");
     }
     // Boxed, so that an attached stream does not keep the memory.
-    Box::pin(checkpoint::examine(edge, &attached, &hello.checkpoint)).await?;
+    let is_unexamined = match Box::pin(checkpoint::examine(edge, &attached, &hello.checkpoint)).await {
+        // For offline access, the connector decides which changes a broker may lack.
+        Err(checkpoint::BEHIND) if edge.has_offline_time_left() => true,
+        examined => examined.map(|()| false)?,
+    };
     let state = edge.ground.state();
     let now_ms = edge.ground.now_ms();
     let login = match kind {
@@ -185,6 +192,7 @@ async fn greet(
                 DIALLED_ADDRESS,
                 INSTANCES,
                 KEEPS_DIRECT,
+                OFFLINE,
                 PHONES,
                 RULES_IN_PARTS,
                 STAYS_ATTACHED,
@@ -232,7 +240,7 @@ async fn greet(
     let presence =
         (kind == Kind::Client).then(|| Presence::new(edge, subject, claimed(&hello.platform), claimed(&hello.build)));
     let has = |feature: &str| hello.features.iter().any(|it| it == feature);
-    Ok((end, Features { can_rest: has(RESTS), follows_authorities: has(AUTHORITIES) }, presence))
+    Ok((end, Features { can_rest: has(RESTS), follows_authorities: has(AUTHORITIES), is_unexamined }, presence))
 }
 
 /// Makes a reported build safe to show in a terminal, and small enough to send to every broker each second.
@@ -292,7 +300,7 @@ fn detach(edge: &Arc<Edge>, end: &Arc<End>) {
 async fn run(
     edge: &Arc<Edge>,
     end: &Arc<End>,
-    Features { can_rest, follows_authorities }: Features,
+    Features { can_rest, follows_authorities, is_unexamined }: Features,
     mut presence: Option<Presence>,
     incoming: &mut Streaming<FromEnd>,
 ) {
@@ -303,6 +311,7 @@ async fn run(
     end.stale.notify_one();
     let (mut told, mut destinations) = (push::Told::default(), Destinations::default());
     let mut checkpoints = checkpoint::Feed::new(edge);
+    let mut lease_returned = is_unexamined.then(|| Box::pin(await_lease(edge)));
     let mut offers = Offers::default();
     // Before the zones, which `client status` waits for.
     offers.refresh(edge, end);
@@ -370,7 +379,7 @@ async fn run(
                 let rest = if can_rest && !rest.is_zero() && silence::may_rest(edge, end) { rest } else { Duration::ZERO };
                 let Some(ping) = pings.ping(Instant::now(), rest) else { return end.close("silent") };
                 ping_due.as_mut().reset(pings.due().into());
-                end.send(Out::Ping(Ping { no_lease: !edge.ground.lease_open(), ..ping }));
+                end.send(Out::Ping(Ping { no_lease: !edge.ground.lease_open(), offline_ms: edge.offline_ms(), ..ping }));
                 if ping.nonce == 0 {
                     *end.rests_until.lock() = pings.due();
                     silent.as_mut().reset(end.silent_at().into());
@@ -395,9 +404,15 @@ async fn run(
                 destinations.refresh(edge, end);
             }
             () = destinations.deliver(edge, end) => {}
-            () = checkpoints.deliver(edge, end) => {}
+            () = checkpoints.deliver(edge, end), if !is_unexamined => {}
+            Some(()) = OptionFuture::from(lease_returned.as_mut()) => return end.close(checkpoint::BEHIND),
         }
     }
+}
+
+async fn await_lease(edge: &Edge) {
+    let mut renewed = edge.ground.lease_renewed();
+    while !edge.ground.lease_open() && renewed.changed().await.is_ok() {}
 }
 
 /// No event announces an expiry. Without a lease, this broker may have missed a renewal.
@@ -427,6 +442,7 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
             let left_ms = edge.lease_left_for(end.subject);
             end.send(Out::LeaseLeft(LeaseLeft { nonce: ask.nonce, left_ms, is_ending: lease::is_ending(edge) }));
         }
+        In::OfflineAsk(ask) if is_connector => offline::answer(edge, end, &ask),
         In::Health(health) if is_connector => {
             if health.hop_stalled {
                 end.hop_stalled.notify_waiters();
@@ -499,6 +515,7 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
             selvedge_proto::spawn(renewal(edge.clone(), end.clone(), renew.csr));
         }
         In::Health(_)
+        | In::OfflineAsk(_)
         | In::DialAnswer(_)
         | In::JoinAhead(_)
         | In::SessionReport(_)

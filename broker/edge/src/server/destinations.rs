@@ -10,7 +10,7 @@ use selvedge_domain::policy::Principal;
 use selvedge_domain::posture::Standing;
 use selvedge_domain::rows::{self, Segment, Zone};
 use selvedge_domain::spec::{CheckProtocol, HealthChecks};
-use selvedge_domain::{Id, State, policy, sha256};
+use selvedge_domain::{Id, State, offline, policy, sha256};
 use selvedge_proto::control::from_broker::Message as Out;
 use selvedge_proto::control::{Check, Target, Targets, Zones};
 use selvedge_proto::identity::Kind;
@@ -140,7 +140,8 @@ fn targets(state: &State, connector: Id) -> Targets {
     let group = state.by_id::<rows::Connector>(connector).and_then(|row| row.group);
     let reached =
         state.rows::<Segment>().filter(|segment| group.is_some_and(|g| segment.connector_groups.contains(&g)));
-    let mut all = Targets::default();
+    let serves_offline = offline::served_by(state, connector, &offline::applications(state)).next().is_some();
+    let mut all = Targets { offline: serves_offline || offline::has_grant(state, connector), ..Targets::default() };
     let mut left = TARGETS_TOLD_MAX;
     for segment in reached {
         let targets = match segment.health_checks() {
@@ -203,7 +204,8 @@ mod tests {
         .map(|row| stored(&row))
         .to_vec();
         stored_rows.push(stored(&rows::Connector { id: Some(connector), group: Some(group), ..Default::default() }));
-        let Targets { targets, on_access } = targets(&State::load(Meta::default(), stored_rows).unwrap(), connector);
+        let Targets { targets, on_access, .. } =
+            targets(&State::load(Meta::default(), stored_rows).unwrap(), connector);
         let ports = |targets: Vec<Target>| targets.into_iter().map(|target| target.port).collect::<Vec<_>>();
         assert_eq!((ports(targets), ports(on_access)), (vec![1], vec![2]));
     }

@@ -63,9 +63,9 @@ pub(crate) fn within_limits(
 
 impl InFlight {
     /// Waits for a permit from the broker's limit, unless the stream ends first.
-    pub(crate) async fn enter(&self, edge: &Edge, end: &End) -> Result<Permit, Refused> {
+    pub(crate) async fn enter(&self, edge: &Edge, end: &End, is_offline: bool) -> Result<Permit, Refused> {
         // A request that must go to another broker should not wait here first.
-        opens::takes_sessions(edge)?;
+        opens::takes_sessions(edge, is_offline)?;
         let entered = end.closed.run_until_cancelled(edge.overload.enter(self.work, self.caller)).await;
         let entered = entered.ok_or_else(Refused::elsewhere)?;
         if entered.is_err() {

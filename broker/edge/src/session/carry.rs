@@ -34,7 +34,7 @@ use crate::registry::ends::End;
 use crate::registry::sessions::{Entered, Session, next_look};
 use crate::registry::spares::Spare;
 use crate::registry::tickets::{Awaited, Hop};
-use crate::splice::{self, Closed, Flow, Why};
+use crate::splice::{self, Closed, Flow, Gate as _, Why};
 use crate::told::Refused;
 use crate::{Edge, metrics, told};
 
@@ -330,7 +330,9 @@ impl Opening<'_> {
                 dial::abandon(edge, session, pair.connector, last);
                 break;
             }
-            if session.cut.is_cancelled() || !edge.ground.lease_open() {
+            if session.cut.is_cancelled()
+                || !session.offline.as_ref().map_or_else(|| edge.ground.lease_open(), |gate| gate.open())
+            {
                 last = if session.cut.is_cancelled() { SessionCode::Refused } else { SessionCode::Stale };
                 dial::abandon(edge, session, pair.connector, last);
                 break;
@@ -459,6 +461,7 @@ impl Opening<'_> {
             better: better.map(|broker| told::broker(&state, broker)),
             hold_ms: self.session.leg.hold_ms.load(Ordering::Relaxed),
             started_ms: self.session.started_ms,
+            offline: self.session.offline.is_some(),
         }));
     }
 
@@ -478,7 +481,10 @@ impl Opening<'_> {
             client,
             connector,
             preface: hello.clone(),
-            gate: edge.gate.clone(),
+            gate: match &session.offline {
+                Some(gate) => gate.clone(),
+                None => edge.gate.clone(),
+            },
             counters: session.counters.clone(),
             cut: session.let_go.clone(),
             doubt: session.doubt.clone(),

@@ -171,7 +171,12 @@ async fn try_dial(
     let is_detour = here.as_ref().and_then(|end| end.machine.get()).is_some_and(|machine| !machine.way.is_empty());
     let confirm_by = begun + if is_detour || is_patient { READY_TIMEOUT } else { CONFIRM_TIMEOUT };
     let hold_ms = leg.as_ref().map_or(0, |leg| leg.hold_ms);
-    let hop_id = if here.is_some() && session.leg.resumes.is_none() && edge.has_room_for_spare() { hop_id } else { 0 };
+    let hop_id =
+        if here.is_some() && session.leg.resumes.is_none() && session.offline.is_none() && edge.has_room_for_spare() {
+            hop_id
+        } else {
+            0
+        };
     let dial = Dial { leg, hop: hop_id, ..message(edge, &state, session, segment, connector, &ticket, hop.is_some()) };
     let answer = first_answer(ways, |via| ask(edge, &state, session, via, connector, dial.clone()));
     let mut taken = None;
@@ -200,6 +205,7 @@ async fn try_dial(
                 Ok(answer) if session.leg.resumes.is_some() && [SessionCode::Stale, SessionCode::ProtocolError].contains(&SessionCode::from_wire(answer.code as i32)) => {
                     return Err(SessionCode::Stale);
                 }
+                Ok(answer) if session.offline.is_some() && answer.code == SessionCode::Stale as u32 => return Err(SessionCode::Stale),
                 Ok(answer) => return Err(failure(answer.code)),
                 Err(code) => return Err(code),
             },
@@ -285,6 +291,7 @@ pub(super) fn message(
         idle_ms: segment.idle_ms,
         internet: segment.internet,
         balance: segment.balance,
+        offline: session.offline.as_ref().map_or_else(String::new, |_| segment.id().to_string()),
         confined_to: segment.confined_to.clone(),
         source: session
             .caller

@@ -62,10 +62,11 @@ pub(crate) fn ask(edge: &Arc<Edge>, end: &Arc<End>, ask: Egress) {
     let (edge, end) = (edge.clone(), end.clone());
     selvedge_proto::spawn(async move {
         let decided = async {
-            let _permit = in_flight.enter(&edge, &end).await?;
+            let is_offline = edge.is_offline();
+            let _permit = in_flight.enter(&edge, &end, is_offline).await?;
             let caller = caller.ok_or_else(|| Refused::caller(SessionCode::ProtocolError))?;
             let denial = Denial::new(&edge, &caller, &open, &trace::accept(""), Instant::now())?;
-            decide(&edge, &end, &ask, denial).await
+            decide(&edge, &end, &ask, denial, is_offline).await
         };
         let decided = decided.await;
         drop(in_flight);
@@ -113,9 +114,16 @@ fn destination(edge: &Edge, ask: &Egress) -> String {
     if is_name && counts && is_public { ask.name.clone() } else { ask.address.clone() }
 }
 
-async fn decide(edge: &Edge, end: &End, ask: &Egress, denial: Denial<'_>) -> Result<(Way, Option<Leaving>), Refused> {
-    opens::takes_sessions(edge).inspect_err(|_| denial.record_no_quorum())?;
-    let Judged { entered, state, verdict, segment } = opens::judge(&denial, trace::accept(""), None).await?;
+async fn decide(
+    edge: &Edge,
+    end: &End,
+    ask: &Egress,
+    denial: Denial<'_>,
+    is_offline: bool,
+) -> Result<(Way, Option<Leaving>), Refused> {
+    opens::takes_sessions(edge, is_offline).inspect_err(|_| denial.record_no_quorum())?;
+    let Judged { entered, state, verdict, segment } =
+        opens::judge(&denial, trace::accept(""), None, is_offline).await?;
     let session = entered.session.clone();
     match (&session.endpoint, ask.check()) {
         (Endpoint { host: Host::Address(_), .. }, _) | (_, NameCheck::Matches) => {}

@@ -75,6 +75,8 @@ impl Edge {
             matches!(envelope.event, Some(Event::MembersChanged(_)))
                 && selvedge_cluster::planted::is("group-change-cuts-nothing")
         };
+        let events = Vec::from_iter(events);
+        self.offline.floor.lock().follow(state, &events);
         let mut affected = Affected::by(state, events.into_iter().filter(|envelope| !is_ignored(envelope)));
         if affected.needs_indexes() {
             let indexes = self.decider.indexes(state);

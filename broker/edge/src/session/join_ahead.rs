@@ -26,7 +26,7 @@ pub(crate) async fn join(edge: Arc<Edge>, end: Arc<End>, request: JoinAhead) -> 
     let client = timeout(OPEN_TIMEOUT, awaited.hop()).await.ok()??;
     let session = session?;
     let is_live = session.caller.peer == end.peer && session.setup.get().is_some() && session.leg.is_resumable();
-    (is_live && edge.has_room_for_spare() && opens::takes_sessions(&edge).is_ok()).then_some(())?;
+    (is_live && edge.has_room_for_spare() && opens::takes_sessions(&edge, false).is_ok()).then_some(())?;
     edge.overload.admit(Work::Spare, end.subject).ok()?;
     end.joins.take(edge.account(Some(&session.caller)), begun, edge.limits().opens_per_second).ok()?;
     let connector = edge.ends.connector(session.connector()?)?;

@@ -1,11 +1,12 @@
 //! What happens to live sessions when this broker's lease expires: the relay holds them at once, and they are cut after
-//! the hold time.
+//! the hold time. A session enters and leaves offline access by losing its hop, so that it gets a new decision and record.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use selvedge_domain::limits::{HOLD_MS_DEFAULT, LEASE_MS_DEFAULT};
+use selvedge_domain::offline;
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::jobs;
 use tokio::time::Instant;
@@ -70,6 +71,7 @@ pub(crate) async fn watch(edge: Arc<Edge>) {
                 let (held_ms, sessions) = (held.as_millis() as u64, edge.sessions.len());
                 tracing::info!(held_ms, sessions, "freshness lease regained; re-evaluating and resuming sessions");
                 judge_all(&edge).await;
+                edge.sessions.all().iter().filter(|it| it.offline.is_some()).for_each(|it| it.let_go.cancel());
                 edge.gate.set_judged(beginning);
             }
             continue;
@@ -78,8 +80,32 @@ pub(crate) async fn watch(edge: Arc<Edge>) {
             tracing::warn!(sessions = edge.sessions.len(), "freshness lease expired; pausing sessions");
             Instant::now()
         });
+        review_offline(&edge);
         let closed = since.elapsed().max(Duration::from_millis(edge.ground.lease_over_ms()));
         cut_late(&edge, closed.saturating_sub(hold));
+    }
+}
+
+/// Has held sessions resume offline where they can, and cuts those that offline access no longer covers.
+fn review_offline(edge: &Edge) {
+    let state = edge.ground.state();
+    let applications = offline::applications(&state);
+    if applications.is_empty() {
+        return;
+    }
+    let carriers = Vec::from_iter(applications.iter().map(|it| (it, edge.offline_connectors(&state, it))));
+    for session in edge.sessions.all() {
+        let Some((segment, connectors)) = carriers.iter().find(|(it, _)| it.id == session.segment()) else { continue };
+        let is_covered = edge.offline_left_ms(segment, session.caller.principal).is_ok();
+        let can_resume =
+            session.may_be_offline && session.leg.is_resumable() && session.carried.load(Ordering::Acquire);
+        match session.offline {
+            Some(_) if !is_covered && !session.cut.is_cancelled() => _ = edge.judge_again(&session, &state, true),
+            None if is_covered && can_resume && session.connector().is_some_and(|id| connectors.contains(&id)) => {
+                session.let_go.cancel();
+            }
+            _ => {}
+        }
     }
 }
 
@@ -91,7 +117,11 @@ fn cut_late(edge: &Edge, over: Duration) {
     for session in edge.sessions.all() {
         // Each session is cut at its own moment within the spread, derived from its random ID.
         let part = (session.id as u64) as f64 / u64::MAX as f64;
-        if over < CUT_SPREAD.mul_f64(part) || session.leg.is_paused() {
+        if over < CUT_SPREAD.mul_f64(part)
+            || session.leg.is_paused()
+            || session.offline.is_some()
+            || session.let_go.is_cancelled()
+        {
             continue;
         }
         // If this broker is cut off from the connector too, the session may be doing well elsewhere.

@@ -28,8 +28,7 @@ pub(crate) fn check_open(edge: &Edge, resume: Option<&Resume>) -> Result<(), Ref
 
 /// The path on which a session continues through this broker.
 pub(crate) fn path(edge: &Edge, resume: &Resume, segment: &Segment, selection: &Selection) -> Result<Pair, Refused> {
-    let connector = resume.connector.parse::<SpiffeId>().ok().and_then(|id| id.id().parse::<Id>().ok());
-    let connector = connector.ok_or(Refused::caller(SessionCode::ProtocolError))?;
+    let connector = connector_of(resume).ok_or(Refused::caller(SessionCode::ProtocolError))?;
     let pair = Pair { broker: edge.ground.node(), connector };
     let choice = Choice { candidates: selection.candidates_to(connector), ..Choice::default() };
     if !segment.admits(&edge.region) {
@@ -47,6 +46,11 @@ pub(crate) fn path(edge: &Edge, resume: &Resume, segment: &Segment, selection: &
         _ => true,
     };
     if is_worth_it && edge.routing.via(connector).is_some() { Ok(pair) } else { Err(Refused::elsewhere()) }
+}
+
+/// The connector that has the session, as its client claims.
+pub(crate) fn connector_of(resume: &Resume) -> Option<Id> {
+    resume.connector.parse::<SpiffeId>().ok()?.id().parse().ok()
 }
 
 /// What a client is told if a move has failed. Only the keeper decides that a connector is gone, and released clients give up

@@ -26,6 +26,7 @@ use tracing::Instrument as _;
 use super::carry::{self, Admitted, ClientHop, Decision, set_connector};
 use super::{admission, dial, move_queue, moves};
 use crate::caller::standing::Caller;
+use crate::ground::OfflineGate;
 use crate::limits::REFUSAL_FLOOR;
 use crate::registry::ends::End;
 use crate::registry::leg::Leg;
@@ -79,12 +80,13 @@ pub(crate) fn open(edge: &Arc<Edge>, end: &Arc<End>, mut open: Open) {
     trace::follow(&span, &traceparent);
     let client_hello = Some(std::mem::take(&mut open.client_hello)).filter(|it| it.len() <= CLIENT_HELLO_BYTES_MAX);
     let attempt = async move {
-        let permit = match in_flight.enter(&edge, &end).await {
+        let is_offline = open.may_be_offline && open.resumable && edge.is_offline();
+        let permit = match in_flight.enter(&edge, &end, is_offline).await {
             Ok(permit) => permit,
             Err(refused) => {
                 // A paused session asks again and again, and has a record of its own if it ends.
                 if let (Ok(caller), None) = (&caller, &open.resume) {
-                    edge.record_no_quorum(caller, &open);
+                    edge.record_no_quorum(caller, &open, "");
                 }
                 // This refusal may be the first of an overload.
                 let withheld =
@@ -97,7 +99,7 @@ pub(crate) fn open(edge: &Arc<Edge>, end: &Arc<End>, mut open: Open) {
         };
         drop(withheld);
         // Boxed, so that a session does not keep this memory for as long as it lasts.
-        let admitted = Box::pin(admit(&edge, &end, caller, &open, hop, traceparent, begun)).await;
+        let admitted = Box::pin(admit(&edge, &end, caller, &open, hop, traceparent, (begun, is_offline))).await;
         // The `Open` is decided; its session no longer counts as in flight.
         drop(in_flight);
         // A ticket was used: mint a replacement, so that the client keeps its number of unused ones.
@@ -131,7 +133,7 @@ async fn admit(
     open: &Open,
     mut hop: ClientHop,
     traceparent: String,
-    begun: Instant,
+    (begun, is_offline): (Instant, bool),
 ) -> Result<Box<Admitted>, Refused> {
     // Time in the queue must not use up the delay that hides how long policy took.
     let dequeued = Instant::now();
@@ -140,14 +142,18 @@ async fn admit(
     }
     let spare = if let ClientHop::Spare(spare) = &hop { Some(&**spare) } else { None };
     let turn = if open.resume.is_some() { move_queue::enter(edge, end).await? } else { None };
-    takes_sessions(edge)?;
-    let caller = caller.map_err(Refused::caller)?;
+    takes_sessions(edge, is_offline)?;
+    if is_offline && spare.is_some() {
+        return Err(Refused::caller(SessionCode::NoSpare));
+    }
+    let caller = caller.map_err(|code| if is_offline { Refused::elsewhere() } else { Refused::caller(code) })?;
     moves::check_open(edge, open.resume.as_ref())?;
     let is_refused =
         |caller: &Caller| endpoint_of(open).is_some_and(|it| edge.decide(&edge.ground.state(), caller, &it).is_err());
     await_report(edge, end, is_refused).await;
     let denial = Denial::new(edge, &caller, open, &traceparent, dequeued)?;
-    let Judged { entered, state, verdict, segment } = judge(&denial, traceparent, spare.map(|it| it.session)).await?;
+    let Judged { entered, state, verdict, segment } =
+        judge(&denial, traceparent, spare.map(|it| it.session), is_offline).await?;
     let session = entered.session.clone();
     if !caller.has_portal_inside(&state, &segment) {
         let detail = "the portal is outside the application's regions".to_owned();
@@ -157,8 +163,18 @@ async fn admit(
     edge.say_own();
     let in_use = edge.sessions.connector_in_use(caller.principal, &session.endpoint.host);
     let asker = Asker { end: Some(&presenter), principal: Some(caller.principal), in_use };
-    let selection =
-        tracing::debug_span!("path").in_scope(|| edge.routing.select(&state, segment.id(), &session.endpoint, asker));
+    let selection = if is_offline {
+        let mut accepting = edge.offline_connectors(&state, &segment);
+        accepting.retain(|id| session.leg.resumes.as_ref().is_none_or(|it| moves::connector_of(it) == Some(*id)));
+        let selection = edge.routing.select_offline(&state, segment.id(), &session.endpoint, asker, &accepting);
+        if selection.choice.chosen.is_none() {
+            drop(entered);
+            return Err(denial.without_quorum("no connector carries it offline for this broker").await);
+        }
+        selection
+    } else {
+        tracing::debug_span!("path").in_scope(|| edge.routing.select(&state, segment.id(), &session.endpoint, asker))
+    };
     let mut choice = selection.choice.clone();
     if let Some(resume) = &session.leg.resumes {
         let pair = moves::path(edge, resume, &segment, &selection)?;
@@ -168,7 +184,7 @@ async fn admit(
     }
     let Some(chosen) = choice.chosen else {
         // The broker may have begun to drain, or lost its lease, since the first check.
-        takes_sessions(edge)?;
+        takes_sessions(edge, false)?;
         if edge.is_warming(&state) {
             return Err(Refused::caller(SessionCode::Stale));
         }
@@ -228,13 +244,23 @@ pub(crate) struct Judged {
 }
 
 /// Enters a session for a request and evaluates it. A refusal is recorded.
-pub(crate) async fn judge(denial: &Denial<'_>, traceparent: String, id: Option<u128>) -> Result<Judged, Refused> {
+pub(crate) async fn judge(
+    denial: &Denial<'_>,
+    traceparent: String,
+    id: Option<u128>,
+    is_offline: bool,
+) -> Result<Judged, Refused> {
     let Denial { edge, caller, open, .. } = *denial;
     let Some(endpoint) = endpoint_of(open) else {
         return Err(denial.no_such_name(Reason::NoSegment.code()).await);
     };
     let (random, now_ms) = (id.or_else(random_u128).ok_or_else(Refused::busy)?, edge.ground.now_ms());
-    let new = |id, started_ms| Session::new(id, caller.clone(), endpoint, program_of(open), started_ms, traceparent);
+    let new = |id, started_ms| {
+        let mut session = Session::new(id, caller.clone(), endpoint, program_of(open), started_ms, traceparent);
+        session.may_be_offline = open.may_be_offline;
+        session.offline = is_offline.then(|| OfflineGate::new(edge.ground.clone()));
+        session
+    };
     let session = Arc::new(match &open.resume {
         Some(resume) => {
             let id = dial::session_id(&resume.session).ok_or(Refused::caller(SessionCode::ProtocolError))?;
@@ -252,6 +278,8 @@ pub(crate) async fn judge(denial: &Denial<'_>, traceparent: String, id: Option<u
     let state = edge.ground.state();
     let verdict = match tracing::debug_span!("policy").in_scope(|| edge.judge(&session, &state)) {
         Ok(verdict) => verdict,
+        Err(Refusal::NoQuorum(why)) => return Err(denial.without_quorum(why.as_str()).await),
+        Err(_) if is_offline => return Err(denial.without_quorum("not allowed in this broker's last state").await),
         Err(Refusal::Caller(code)) => return Err(denial.by_caller(&state, code).await),
         Err(Refusal::OldLogin(_, needed)) => return Err(denial.by_login(&state, &needed).await),
         Err(Refusal::Unapproved(unapproved)) => return Err(denial.by_approval(&state, *unapproved).await),
@@ -300,11 +328,11 @@ fn decision(
 }
 
 /// Refuses if this broker accepts no new sessions now; another one may.
-pub(crate) fn takes_sessions(edge: &Edge) -> Result<(), Refused> {
+pub(crate) fn takes_sessions(edge: &Edge, is_offline: bool) -> Result<(), Refused> {
     if edge.is_draining() {
         return Err(Refused::caller(SessionCode::BrokerDraining));
     }
-    if !edge.ground.lease_open() || edge.audit.turns_away() {
+    if !(is_offline || edge.ground.lease_open()) || edge.audit.turns_away() {
         return Err(Refused::elsewhere());
     }
     Ok(())
@@ -348,7 +376,16 @@ impl<'a> Denial<'a> {
 
     /// See [`Edge::record_no_quorum`].
     pub(crate) fn record_no_quorum(&self) {
-        self.edge.record_no_quorum(self.caller, self.open);
+        self.edge.record_no_quorum(self.caller, self.open, "");
+    }
+
+    /// Refuses what offline access does not cover. A broker with a lease may know better, so the caller learns no reason.
+    async fn without_quorum(&self, detail: &str) -> Refused {
+        if self.open.resume.is_none() {
+            self.edge.record_no_quorum(self.caller, self.open, detail);
+        }
+        tokio::time::sleep_until((self.begun + REFUSAL_FLOOR).into()).await;
+        Refused::elsewhere()
     }
 
     /// Refuses what policy allows.
@@ -513,6 +550,7 @@ pub(crate) fn about(edge: &Edge, session: &Session, state: &State, verdict: &Ver
         segment_name: segment.name.clone(),
         segment_group: group_of(state, segment),
         connector_address: String::new(),
+        offline: session.offline.is_some(),
         policies: policies_of(verdict),
         connector: String::new(),
         connector_name: String::new(),
@@ -540,7 +578,7 @@ impl Edge {
 
     /// Records a refused request if the reason is that this broker has no lease. Nothing waits for the disk: the caller
     /// should try another broker at once.
-    pub(crate) fn record_no_quorum(&self, caller: &Caller, open: &Open) {
+    pub(crate) fn record_no_quorum(&self, caller: &Caller, open: &Open, detail: &str) {
         if self.ground.lease_open() {
             return;
         }
@@ -550,8 +588,11 @@ impl Edge {
         let state = self.ground.state();
         let matched = endpoint_of(open)
             .and_then(|it| Some(self.decider.indexes(&state).segments.matched(&it).first()?.name.clone()));
-        let record =
-            Denied { segment_name: matched.unwrap_or_default(), ..denial.record(&state, Denied::NO_QUORUM, None) };
+        let record = Denied {
+            segment_name: matched.unwrap_or_default(),
+            detail: detail.to_owned(),
+            ..denial.record(&state, Denied::NO_QUORUM, None)
+        };
         if denial.turn(&self.outage_refusals, &record) == Turn::Own {
             self.audit.note(&Record::SessionDenied(Box::new(record)));
         }

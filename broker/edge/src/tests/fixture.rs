@@ -119,6 +119,9 @@ impl Ground for TestGround {
     fn subscribe(&self) -> watch::Receiver<Arc<State>> {
         self.states.subscribe()
     }
+    fn enforced_position(&self) -> Id {
+        self.states.borrow().position()
+    }
     fn lease_open(&self) -> bool {
         self.lease.load(Ordering::SeqCst)
     }
@@ -290,6 +293,7 @@ pub(super) async fn start_broker() -> TestBroker {
         limits: Limits::default(),
         countries: Default::default(),
         public_url: "https://login.demo.test".into(),
+        offline_file: dir.path().join("offline.json"),
     });
     edge.routing.set_own(true, Load::default());
     let listener = Incoming::own(std::net::TcpListener::bind("127.0.0.1:0").unwrap()).unwrap();

@@ -14,6 +14,7 @@ async fn a_broker_without_an_issuer_adopts_the_newest_list_signed_by_an_issuer()
     let broker = start_broker().await;
     let other = Edge::new(Parts {
         name: "b2".into(),
+        offline_file: broker.dir.path().join("other.json"),
         region: "here".into(),
         ground: broker.ground.clone(),
         anchors: broker.edge.anchors.clone(),

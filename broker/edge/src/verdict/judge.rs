@@ -8,12 +8,14 @@ use selvedge_domain::policy::{self, Context, Fact, Reason, StepUp, Verdict};
 use selvedge_domain::rows::{Connector, ConnectorGroup, CutSession, Gateway, Segment};
 use selvedge_domain::segment::Endpoint;
 use selvedge_domain::{Id, State};
+use selvedge_proto::clock::boot_ms;
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::{Kind, SpiffeId};
 
 use super::lacking::{Lacking, lacking};
 use crate::Edge;
 use crate::caller::standing::Caller;
+use crate::offline::window::NotOffline;
 use crate::registry::sessions::Session;
 
 /// Why a session may not begin or continue.
@@ -33,6 +35,8 @@ pub(crate) enum Refusal {
     NotPresented,
     /// This broker was removed, so it may have no sessions.
     Removed,
+    /// This broker has no lease, and does not serve it offline.
+    NoQuorum(NotOffline),
 }
 
 /// A request that only lacks an approval.
@@ -71,7 +75,16 @@ impl Edge {
         if let Some(forbidden) = self.forbids_dialled(session, state) {
             return Err(Refusal::Policy(forbidden));
         }
-        session.is_good(verdict.good_until_ms.min(session.caller.good_until_ms(state)), state.position());
+        let mut good_until_ms = verdict.good_until_ms.min(session.caller.good_until_ms(state));
+        // Once the lease is back, such a leg only waits for the next one.
+        if let Some(gate) = session.offline.as_ref().filter(|_| !self.ground.lease_open()) {
+            let segment = verdict.segment.and_then(|id| state.by_id(id)).unwrap_or_default();
+            let begun_ms = boot_ms();
+            let left_ms = self.offline_left_ms(&segment, session.caller.principal).map_err(Refusal::NoQuorum)?;
+            gate.until_ms.store(begun_ms + left_ms, Ordering::Release);
+            good_until_ms = good_until_ms.min(self.ground.now_ms() + left_ms);
+        }
+        session.is_good(good_until_ms, state.position());
         Ok(verdict)
     }
 
@@ -182,6 +195,8 @@ impl Edge {
                 Err(code) => code,
             },
             Err(Refusal::Removed) => SessionCode::Drained,
+            Err(Refusal::NoQuorum(NotOffline::Ended | NotOffline::ShutOut)) => SessionCode::ClosedByAdmin,
+            Err(Refusal::NoQuorum(_)) => SessionCode::LeaseOver,
             Err(Refusal::Posture(lacking)) => {
                 session.lacks(lacking.detail, lacking.remedy);
                 SessionCode::Posture

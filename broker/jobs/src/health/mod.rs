@@ -108,7 +108,11 @@ pub(crate) fn rolled_back(state: &Applied) -> Option<Finding> {
 fn cut_off(context: &JobsContext, broker: &str) -> Option<Finding> {
     (!context.cluster.lease().open()).then(|| {
         let why = placement::why_no_lease(&context.cluster.state(), &context.cluster.status());
-        let message = format!("broker `{broker}` has lost contact with the cluster and admits no sessions: {why}");
+        let admits = match context.edge.as_ref().map_or(0, |edge| edge.offline_ms()) {
+            0 => "no sessions".to_owned(),
+            left_ms => format!("only offline sessions, for at most {}", selvedge_domain::words::span(left_ms)),
+        };
+        let message = format!("broker `{broker}` has lost contact with the cluster and admits {admits}: {why}");
         let next = "check its network and the other brokers (SE0414)";
         Finding::new(FindingKind::BrokerCutOff, Subject::Broker(broker), message, next)
     })

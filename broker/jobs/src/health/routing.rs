@@ -6,7 +6,7 @@ use selvedge_api::health::{Finding, FindingKind, Subject};
 use selvedge_broker_core::routing::Failing;
 use selvedge_domain::State;
 use selvedge_domain::rows::{Connector, Segment};
-use selvedge_proto::feature::INSTANCES;
+use selvedge_proto::feature::{INSTANCES, OFFLINE};
 
 use crate::JobsContext;
 
@@ -39,18 +39,25 @@ pub(super) fn findings(context: &JobsContext, state: &State) -> Vec<Finding> {
         0 => finding,
         more => Finding { message: format!("{} (and {more} more like it)", finding.message), ..finding },
     });
-    counted.chain(too_old(context, state)).collect()
+    let ignoring = too_old(context, state, INSTANCES, "`check` and `balance`", |it| it.check.is_some() || it.balance);
+    counted.chain(ignoring).chain(too_old(context, state, OFFLINE, "`offline_for`", |it| it.offline_ms > 0)).collect()
 }
 
-fn too_old(context: &JobsContext, state: &State) -> Vec<Finding> {
-    let demanding = state.rows::<Segment>().filter(|it| it.check.is_some() || it.balance);
+fn too_old(
+    context: &JobsContext,
+    state: &State,
+    needed: &str,
+    fields: &str,
+    uses: fn(&Segment) -> bool,
+) -> Vec<Finding> {
+    let demanding = state.rows::<Segment>().filter(uses);
     let groups = BTreeSet::from_iter(demanding.flat_map(|it| it.connector_groups));
     let machines = context.edge.iter().flat_map(|edge| edge.machines());
-    let old = machines.filter(|(_, it)| !it.features.iter().any(|feature| feature == INSTANCES));
+    let old = machines.filter(|(_, it)| !it.features.iter().any(|feature| feature == needed));
     old.filter_map(|(id, _)| {
         let Connector { name, group, .. } = state.by_id(id)?;
         groups.contains(&group?).then(|| {
-            let message = format!("connector `{name}` ignores the `check` and `balance` of its applications");
+            let message = format!("connector `{name}` ignores the {fields} of its applications");
             Finding::new(
                 FindingKind::ConnectorTooOld,
                 Subject::Machine { name: &name, id },

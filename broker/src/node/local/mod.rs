@@ -1,5 +1,6 @@
 //! What root on a voter can do without a credential or a valid certificate: become an owner, take cluster time back, and
-//! manage the certificate authority (CA). Root on any broker can read its copy of the state.
+//! manage the certificate authority (CA). Root on any broker can read its copy of the state, and restrict offline
+//! access there.
 
 mod server;
 mod socket;
@@ -16,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::config::Valid;
 use crate::issuer::Successor;
 
+pub use selvedge_broker_edge::{OfflineApplication, OfflineOrder, OfflineStatus};
 pub use selvedge_broker_web::ca::emergency::{Report, Rotated, Theft};
 pub(super) use server::Server;
 
@@ -55,6 +57,7 @@ enum Request {
     Ca(Box<CaRequest>),
     PreviewEmergency(Theft),
     Emergency(Theft, Box<Successor>),
+    Offline(Option<OfflineOrder>),
 }
 
 /// Finalises an upgrade to the cluster version that the other requests need, unless the cluster has it already.
@@ -85,6 +88,11 @@ pub async fn preview_emergency(data_dir: &Path, theft: Theft) -> Result<Report, 
 /// Removes stolen brokers, and replaces the CA and all credentials.
 pub async fn rotate_in_emergency(data_dir: &Path, theft: Theft, successor: Successor) -> Result<Rotated, Error> {
     ask(data_dir, &Request::Emergency(theft, Box::new(successor))).await
+}
+
+/// Gives the running broker an order about offline access, if any, and returns the state of that.
+pub async fn offline(data_dir: &Path, order: Option<OfflineOrder>) -> Result<OfflineStatus, Error> {
+    ask(data_dir, &Request::Offline(order)).await
 }
 
 /// The socket at which the running broker answers reads of the admin API, over plain HTTP.

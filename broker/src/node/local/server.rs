@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use selvedge_broker_edge::OrderError;
 use selvedge_broker_web::ca::{self, emergency};
 use selvedge_broker_web::{Context, Hook, Problem, serve_stale_reads};
 use selvedge_cluster::{Cluster, ProposeError, Skew};
@@ -18,8 +19,8 @@ use selvedge_proto::tls::Renewable;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use super::socket::{self, Listener};
-use super::{Recovered, Request};
-use crate::audit::{AdminChange, Log};
+use super::{OfflineOrder, OfflineStatus, Recovered, Request};
+use crate::audit::{AdminChange, Log, clipped};
 use crate::node::home::new_owner_token;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -101,6 +102,7 @@ impl Server {
                 socket::send(&mut stream, &self.recover_owner(uid, &user_name).await.map_err(text)).await
             }
             Request::RewindTime => socket::send(&mut stream, &self.rewind_time(uid).await.map_err(text)).await,
+            Request::Offline(order) => socket::send(&mut stream, &self.offline(uid, order).await.map_err(detail)).await,
             Request::Ca(request) => {
                 let reply = async { ca::answer_local(&self.context()?.jobs, uid, *request).await };
                 socket::send(&mut stream, &reply.await.map_err(detail)).await
@@ -160,6 +162,36 @@ impl Server {
         Ok(by_ms)
     }
 
+    async fn offline(&self, uid: u32, order: Option<OfflineOrder>) -> Result<OfflineStatus, Problem> {
+        let edge = self.context()?.edge.as_ref().ok_or_else(|| Problem::conflict("this broker carries no sessions"))?;
+        if let Some(order) = order {
+            let result = edge.order_offline(&order).await;
+            let (action, target) = match &order {
+                OfflineOrder::ShutOut(name) => ("offline.shut_out", name.as_str()),
+                OfflineOrder::End => ("offline.end", ""),
+                OfflineOrder::Allow(name) => ("offline.allow", name.as_deref().unwrap_or_default()),
+            };
+            if matches!(result, Ok(()) | Err(OrderError::NotSaved(_))) {
+                tracing::warn!(action, uid, "administrative request on the local socket");
+                self.audit
+                    .note_change(AdminChange { target: clipped(target), ..self.record(uid, action, "done") })
+                    .await;
+            }
+            result.map_err(|error| Problem::conflict(error.to_string()))?;
+        }
+        Ok(edge.offline_status())
+    }
+
+    fn record(&self, uid: u32, action: &str, outcome: &str) -> AdminChange {
+        AdminChange {
+            actor: format!("broker/{}", self.cluster.node()),
+            actor_name: format!("uid {uid} on {}", self.name),
+            action: action.to_owned(),
+            outcome: outcome.to_owned(),
+            ..AdminChange::default()
+        }
+    }
+
     fn context(&self) -> Result<&Arc<Context>, Problem> {
         self.hook
             .get()
@@ -190,14 +222,8 @@ impl Server {
             Err(ProposeError::Unavailable) => "no_leader",
         };
         tracing::warn!(action, uid, outcome, "administrative request on the local socket");
-        let mut record = AdminChange {
-            actor: format!("broker/{}", self.cluster.node()),
-            actor_name: format!("uid {uid} on {}", self.name),
-            action: action.to_owned(),
-            outcome: outcome.to_owned(),
-            position: result.as_ref().ok().map(|done| done.position),
-            ..AdminChange::default()
-        };
+        let position = result.as_ref().ok().map(|done| done.position);
+        let mut record = AdminChange { position, ..self.record(uid, action, outcome) };
         if let Some(position) = record.position
             && let Ok(events) = self.cluster.events_of(position).await
         {

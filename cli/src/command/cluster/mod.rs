@@ -16,6 +16,8 @@ pub(super) mod form;
 pub mod health;
 #[cfg(feature = "broker")]
 pub mod member;
+#[cfg(feature = "broker")]
+mod offline;
 pub mod organisation;
 pub mod release;
 #[cfg(feature = "broker")]
@@ -141,6 +143,10 @@ pub enum Command {
     /// For use after brokers ran with their clocks ahead. Correct the clocks first. Expired credentials stay expired.
     RewindTime(rescue::RewindTime),
     #[cfg(feature = "broker")]
+    /// Show or restrict offline access on this broker; run it as root there, with or without a quorum
+    #[command(subcommand)]
+    Offline(offline::Command),
+    #[cfg(feature = "broker")]
     /// Get an owner's token and invitation without signing in; run it as root on a voter
     RecoverOwner(rescue::RecoverOwner),
     /// Show or change the cluster's limits; lowering a limit removes nothing that exists
@@ -253,6 +259,8 @@ pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<Exi
         Command::RewindTime(args) => return rescue::rewind_time(args, global).await,
         #[cfg(feature = "broker")]
         Command::RecoverOwner(args) => return rescue::recover_owner(args, global).await,
+        #[cfg(feature = "broker")]
+        Command::Offline(command) => return offline::run(command, global).await,
         Command::SetTime(args) => return release::set_time(args, global).await,
         Command::Status => return status(&super::client(global)?).await,
         _ => {}
@@ -271,6 +279,7 @@ pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<Exi
         | Command::Replace(_)
         | Command::Doctor(_)
         | Command::RewindTime(_)
+        | Command::Offline(_)
         | Command::RecoverOwner(_)
         | Command::Snapshot(_)
         | Command::Restore(_)

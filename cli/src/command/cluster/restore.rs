@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
+use selvedge_api::change::OpenConnector;
 use selvedge_broker::node::{self, RestoreFrom, RestoreOptions, Restored, SnapshotHead, save_at_rest};
 use selvedge_proto::private_file;
 use serde_json::json;
@@ -178,7 +179,7 @@ async fn begin(
             "epoch": restored.begun.position.epoch, "held": restored.holds, "survivors": restored.survivors,
             "revoked_beyond": beyond.revoked.len(), "disabled_beyond": beyond.disabled.len() + beyond.barred.len() + beyond.reset.len(),
             "token": token, "token_file": file, "changes_to_repeat": changes_to_repeat(&restored),
-            "left_out": restored.left_out,
+            "left_out": restored.left_out, "open_connectors": open_connectors(&restored),
         }))?;
         return Ok(ExitCode::SUCCESS);
     }
@@ -188,6 +189,10 @@ async fn begin(
         crate::command::warn(format_args!("warning: {}", output::chain(&error)));
     }
     show(&restored, of, token)
+}
+
+fn open_connectors(restored: &Restored) -> Vec<OpenConnector> {
+    restored.begun.offline.iter().cloned().map(OpenConnector::from).collect()
 }
 
 /// The later changes that may have taken access away and were not replayed, oldest first.
@@ -245,6 +250,9 @@ fn show(restored: &Restored, of: &OfBroker, token: Option<&str>) -> anyhow::Resu
         }
         false => "access    unchanged: a majority of the voters survived, so no acknowledged write is lost",
     })?;
+    for connector in open_connectors(restored) {
+        output::line(format_args!("offline   {}", crate::command::offline_risk(&connector)))?;
+    }
     show_changes_to_repeat(restored)?;
     if let Some(token) = token {
         output::line(format_args!(

@@ -178,7 +178,11 @@ fn show(sessions: &[Listed]) -> anyhow::Result<()> {
             session.up_bytes,
             session.down_bytes,
             endpoint,
-            if session.paused { "paused" } else { "open" }
+            match (session.paused, session.offline) {
+                (true, _) => "paused",
+                (false, true) => "offline",
+                (false, false) => "open",
+            }
         ]
     };
     output::table(&headers, sessions.iter().map(row))

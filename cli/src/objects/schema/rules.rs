@@ -44,6 +44,7 @@ pub(super) fn of_fields() -> Vec<(&'static str, Value)> {
         ("Segment.hold_s", range(0, SEGMENT_HOLD_S_MAX.into())),
         ("Segment.weights", json!({ "additionalProperties": range(0, WEIGHT_MAX.into()) })),
         ("ApplicationCheck.path", optional("/[!-~]*")),
+        ("Segment.offline_for", optional("[0-9]+ *[smhd]")),
         ("ApplicationCheck.status", zero_or(200, 599)),
         ("JoinRule.life_s", zero_or(JOIN_LIFE_S_MIN, JOIN_LIFE_S_MAX)),
         ("Policy.expires", text("[0-9]{4}.+")),

@@ -103,6 +103,7 @@ pub(crate) fn begin_epoch(draft: &mut Draft, begin: &BeginEpoch) -> Result<(), R
     }
     apply_beyond(draft, &begin.beyond);
     crate::decide::machines::update::pause_after_restore(draft);
+    crate::decide::machines::offline::assume_renewed(draft);
     cluster::put_broker(draft, &begin.broker)?;
     secret::inherit(draft, begin.broker.node, &begin.sealing_key, earlier);
     crate::decide::machines::phone::discard_lost_keys(draft);

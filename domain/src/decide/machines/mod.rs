@@ -12,6 +12,7 @@ pub(super) mod ephemeral;
 pub(super) mod join_rule;
 #[cfg(test)]
 mod join_tests;
+pub(super) mod offline;
 pub(super) mod phone;
 #[cfg(test)]
 mod phone_tests;

@@ -3,7 +3,7 @@
 pub(super) mod address;
 pub(super) mod apply;
 pub(super) mod approval;
-pub(super) mod delegation;
+pub(crate) mod delegation;
 pub(super) mod disabling;
 pub(super) mod former_names;
 #[cfg(test)]

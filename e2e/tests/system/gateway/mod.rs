@@ -45,11 +45,15 @@ struct Sites {
 impl Sites {
     /// Returns none outside the namespaces.
     fn start(test: &str) -> Option<Self> {
+        Self::with_brokers(test, 1)
+    }
+
+    fn with_brokers(test: &str, count: usize) -> Option<Self> {
         let [nft, dig] = ["nft", "dig"].map(tool);
         is_inside(test).then_some(())?;
         provide("nft", text(&nft));
         provide("dig", text(&dig));
-        let mut deployment = Deployment::start(binary(), 1);
+        let mut deployment = Deployment::start(binary(), count);
         deployment.apply_lines(FILES);
         sites::internet(&deployment);
         sites::host("a", "vpc-a", &["10.0.1.10", "10.0.1.11", "10.0.1.53", "10.0.1.99"]);
@@ -400,4 +404,18 @@ fn a_stream_is_delivered_whole_or_ends_in_a_reset() {
     wait("the connector", || on("a", "curl -sS crm.internal:8080").1.contains(" sees "));
     let address = format!("{}:9000", on("a", "dig +short crm.internal").1.trim());
     crate::streams::check("gateway", &server, || within("a", || TcpStream::connect(&address)).expect("a connection"));
+}
+
+#[test]
+#[ignore = "interop"]
+fn a_workload_keeps_an_application_with_offline_access() {
+    let test = "gateway::a_workload_keeps_an_application_with_offline_access";
+    let Some(Sites { mut deployment }) = Sites::with_brokers(test, 3) else { return };
+    start_gateway(&mut deployment, "a1");
+    wait("a session", || on("a", "curl -sS -m 5 jobs.internal:8080").1.contains("jobs sees"));
+    crate::offline::lose_quorum(&mut deployment, "dc-1", &["crm"], "1h");
+    works("a", "curl -sS -m 20 crm.internal:8080", "crm sees");
+    works("a", &udp_script("crm.internal"), "hello");
+    works("a1", "curl -fsS 127.0.0.1:8091/readyz", "ready");
+    assert!(!on("a", "curl -sS -m 5 jobs.internal:8080").0);
 }

@@ -46,7 +46,11 @@ impl Front {
 
     /// Everything but the portal.
     fn prepare() -> Self {
-        let (mut shop, provider) = crate::provider::shop(1, "");
+        Self::with_brokers(1)
+    }
+
+    fn with_brokers(count: usize) -> Self {
+        let (mut shop, provider) = crate::provider::shop(count, "");
         let hosts = ["app.internal", "chat.internal", "files.internal", "code.internal", "lab.internal"];
         shop.deployment.connector("connector", &hosts);
         let [listen, health] = free_ports();

@@ -278,3 +278,19 @@ fn a_denied_application_looks_like_one_that_does_not_exist_and_policies_apply_as
     assert!(page.text.contains("gold") && page.status != 200, "{page:?}");
     assert!(ann.visited.iter().any(|url| url.contains("acr_values=gold")), "{:#?}", ann.visited);
 }
+
+#[test]
+#[ignore = "interop"]
+fn a_signed_in_visitor_keeps_an_application_with_offline_access() {
+    let mut front = Front::with_brokers(3);
+    front.present("chat", front.application.address.port(), "");
+    front.start("portal", &front.in_files());
+    let (mut ann, chat) = (front.ann(), front.url("chat.portal.test", "/"));
+    assert_eq!(ann.open(&chat).status, 200);
+    crate::offline::lose_quorum(&mut front.shop.deployment, "connector", &["app"], "1h");
+    // It must not depend on what the portal remembers.
+    front.shop.deployment.kill("portal");
+    front.start("portal", &front.in_files());
+    wait("the application", || ann.get(&front.url(APP, "/")).status == 200);
+    assert_eq!(ann.get(&chat).status, 503);
+}

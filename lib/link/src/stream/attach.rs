@@ -77,6 +77,7 @@ impl Link {
             is_in_doubt: AtomicBool::new(false),
             is_lease_ending: AtomicBool::new(false),
             lacks_quorum: AtomicBool::new(false),
+            offline_ms: AtomicU64::new(0),
             broker,
             outbox,
             closed: CancellationToken::new(),

@@ -59,6 +59,8 @@ pub enum Answer {
     Stored(bool),
     /// Who is visiting a portal, and what they may see.
     Visit(Box<VisitAnswer>),
+    /// What a connector may carry without a quorum.
+    Offline(Box<selvedge_proto::control::OfflineAnswer>),
 }
 
 /// What stands for a private name.

@@ -79,6 +79,8 @@ pub struct Link {
     is_lease_ending: AtomicBool,
     /// The broker's last ping said that it has no lease.
     pub(crate) lacks_quorum: AtomicBool,
+    /// For how long it then still serves applications with `offline_for`.
+    pub(crate) offline_ms: AtomicU64,
     outbox: mpsc::Sender<FromEnd>,
     closed: CancellationToken,
     draining: AtomicBool,

@@ -115,7 +115,8 @@ impl Link {
             self.is_in_doubt.store(false, Ordering::Relaxed);
             let Some(message) = message.message else { continue };
             match message {
-                from_broker::Message::Ping(Ping { nonce, rest_ms, rtt_us, no_lease }) => {
+                from_broker::Message::Ping(Ping { nonce, rest_ms, rtt_us, no_lease, offline_ms }) => {
+                    self.offline_ms.store(offline_ms, Ordering::Relaxed);
                     self.lacks_quorum.store(no_lease, Ordering::Relaxed);
                     if self.rest_ms.swap(rest_ms, Ordering::Relaxed) > 0 && rest_ms == 0 {
                         tick.as_mut().reset(Instant::now().into());
@@ -205,6 +206,7 @@ impl Link {
             Message::HostRules(rules) => self.tell(events, Event::Rules(rules)).await,
             Message::HostReportAnswer(answer) => self.answer(answer.request, Answer::Stored(answer.stored)),
             Message::VisitAnswer(answer) => self.answer(answer.request, Answer::Visit(Box::new(answer))),
+            Message::OfflineAnswer(answer) => self.answer(answer.request, Answer::Offline(Box::new(answer))),
             Message::PortalSettings(settings) => end.take_portal_settings(settings, self.authority),
             Message::Tickets(tickets) => {
                 self.keep(&tickets.tickets);

@@ -27,6 +27,9 @@ pub struct LinkStatus {
     /// It has no quorum, and refuses sessions.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_quorum: bool,
+    /// Without a quorum: for how long it still serves applications with `offline_for`, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub offline_ms: Option<u64>,
     /// How the stream leaves this network, in words; empty if directly.
     #[serde(default)]
     pub way: String,
@@ -44,6 +47,7 @@ impl Links {
             rtt_us: link.rtt_us(),
             usable: link.is_usable(),
             no_quorum: link.lacks_quorum.load(Ordering::Relaxed),
+            offline_ms: Some(link.offline_ms.load(Ordering::Relaxed)).filter(|ms| *ms > 0),
             way: link.way.clone(),
         };
         all.iter().map(status).collect()
@@ -57,12 +61,16 @@ impl Links {
 
     /// Returns true if brokers say that this end has lost its standing, and with that its sessions.
     pub fn is_expelled(&self) -> bool {
+        self.is_rejected() && self.usable().is_empty()
+    }
+
+    /// Returns true if any broker has said so since a stream was last opened.
+    pub fn is_rejected(&self) -> bool {
         use Rejection::{Disabled, Held, Removed, Revoked, RolledBack, Superseded};
-        let is_rejected = matches!(
+        matches!(
             *self.last_error.lock(),
             Some(Error::Rejected { why: Revoked | Disabled | Superseded | Held | Removed | RolledBack, .. })
-        );
-        is_rejected && self.usable().is_empty()
+        )
     }
 
     /// Returns true if brokers refuse this end until it is enrolled again.

@@ -47,6 +47,8 @@ struct Leg {
     hold_ms: u64,
     /// The address that the broker was told, if the client speaks for another caller.
     source: Option<IpAddr>,
+    /// Its broker has admitted it without a lease.
+    is_offline: bool,
 }
 
 /// An input for the [`Mover`].
@@ -74,7 +76,7 @@ pub(super) fn begin(
     let mut session = Session { client: client.clone(), wish, id, resume: resume_of(opened), secret, carrier };
     let mut reopen = Some(Reopen::new(opened, &mut hop));
     let source = client.1;
-    let mut leg = Leg { hop, node, hold_ms: opened.hold_ms, source };
+    let mut leg = Leg { hop, node, hold_ms: opened.hold_ms, source, is_offline: opened.offline };
     client.0.carriers.spawn(async move {
         while let Err(reason) = session.run(leg, &mut reopen).await {
             let reopened = match reopen.take() {
@@ -88,7 +90,7 @@ pub(super) fn begin(
             session.id = hop.session;
             session.resume = resume_of(&opened);
             session.secret = secret;
-            leg = Leg { hop, node, hold_ms: opened.hold_ms, source };
+            leg = Leg { hop, node, hold_ms: opened.hold_ms, source, is_offline: opened.offline };
         }
     });
     stream
@@ -113,14 +115,14 @@ impl Session {
     async fn run(&self, mut leg: Leg, reopen: &mut Option<Reopen>) -> Result<(), String> {
         let shutdown = &self.client.0.shutdown;
         loop {
-            let Leg { mut hop, node, hold_ms, source } = leg;
+            let Leg { mut hop, node, hold_ms, source, is_offline } = leg;
             let stopping = async {
                 shutdown.cancelled().await;
                 self.carrier.reset(self.client.stop_code());
                 std::future::pending().await
             };
             let broken = CancellationToken::new();
-            let mut leaving = Box::pin(self.leave(node, hold_ms, &broken));
+            let mut leaving = Box::pin(self.leave(node, hold_ms, is_offline, &broken));
             let error = tokio::select! {
                 over = self.carrier.carry(&mut hop) => match over {
                     Over::Finished => {
@@ -148,7 +150,13 @@ impl Session {
     }
 
     /// Drives the current leg's [`Mover`], and returns the next leg.
-    async fn leave(&self, node: u64, hold_ms: u64, broken: &CancellationToken) -> Result<Leg, String> {
+    async fn leave(
+        &self,
+        node: u64,
+        hold_ms: u64,
+        is_offline: bool,
+        broken: &CancellationToken,
+    ) -> Result<Leg, String> {
         let mut contacts = self.client.contact(node);
         let mut mover = Mover::new(node, hold_ms, *contacts.borrow(), boot_ms());
         // Boxed, so that a session takes this memory only while it moves.
@@ -158,7 +166,8 @@ impl Session {
         let mut is_first_attempt = false;
         let mut refusal = String::new();
         loop {
-            let contact = *contacts.borrow_and_update();
+            let mut contact = *contacts.borrow_and_update();
+            contact.is_lease_ending &= !is_offline;
             let now_ms = boot_ms();
             let is_broken = broken.is_cancelled();
             if is_broken {
@@ -251,7 +260,9 @@ impl Session {
             hop.started().await.ok().map(|()| hop)
         };
         match timeout(STARTED_TIMEOUT, switching).await {
-            Ok(Some(hop)) => Event::Moved(Box::new(Leg { hop, node, hold_ms: opened.hold_ms, source })),
+            Ok(Some(hop)) => {
+                Event::Moved(Box::new(Leg { hop, node, hold_ms: opened.hold_ms, source, is_offline: opened.offline }))
+            }
             _ => Event::Failed(Some(node)),
         }
     }

@@ -30,7 +30,7 @@ pub(crate) use key::Key;
 pub(crate) type Newest = Option<(Id, SignedCheckpoint)>;
 
 /// Why a stream is closed if this broker lacks a checkpoint's history and cannot prove that the cluster does too.
-const BEHIND: &str = "behind";
+pub(super) const BEHIND: &str = "behind";
 
 /// Checks the checkpoint that an end has shown, and commits a rollback that it proves.
 ///

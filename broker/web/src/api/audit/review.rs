@@ -11,8 +11,8 @@ use selvedge_broker_audit::totals::application;
 use selvedge_broker_context::Problem;
 use selvedge_broker_context::auth::Caller;
 use selvedge_broker_context::input::Input;
-use selvedge_domain::policy;
 use selvedge_domain::rows::Broker;
+use selvedge_domain::{offline, policy};
 use selvedge_proto::seal::{Signature, ca_chain};
 
 use super::totals::{TotalsRequest, collect};
@@ -58,12 +58,15 @@ pub async fn of(ask: &Ask, subject: ReviewSubject) -> Result<Review, Problem> {
         caveats: removed.map(|row| selvedge_api::audit_export::removed_broker_note(&row.name)).collect(),
         entitled: Vec::new(),
         leavers: Vec::new(),
+        offline_for: BTreeMap::new(),
         ca_chain: Vec::new(),
     };
+    let mut offline = offline::applications(&state);
     match subject {
         ReviewSubject::Application(name) => {
             let Recorded { uses, .. } = recorded(ask, application(&name), &mut review).await?;
             let segment = super::activity::segment(&state, &name)?.id();
+            offline.retain(|it| it.id() == segment);
             let turn = context.limits.reviews.clone().acquire_owned().await;
             let context = context.clone();
             let listed = selvedge_broker_core::background::handle().spawn_blocking(move || {
@@ -78,8 +81,13 @@ pub async fn of(ask: &Ask, subject: ReviewSubject) -> Result<Review, Problem> {
             let listed =
                 selvedge_broker_core::background::scan(move || entitled::add_applications(&context, &state, review));
             review = listed.await.map_err(|error| Problem::internal(&error))?;
+            let users = &review.leavers;
+            offline.retain(|it| {
+                users.iter().any(|user| user.applications.contains_key(&it.name) || user.uses.contains_key(&it.name))
+            });
         }
     }
+    review.offline_for = offline.into_iter().map(|it| (it.name, offline::setting_text(it.offline_ms))).collect();
     for list in [&mut review.missing, &mut review.caveats] {
         list.sort();
         list.dedup();

@@ -30,11 +30,13 @@ pub(crate) fn is_before(version: u32, headers: &HeaderMap) -> bool {
     own().is_some_and(|own: u32| own < version)
 }
 
-/// Leaves out health checks and balancing, which [`keep_version_5`] puts back. Refuses what a saved file or a rollback
+/// Leaves out health checks, balancing and offline access, which [`keep_version_5`] puts back. Refuses what a saved file or a rollback
 /// must not lose.
 pub(crate) fn hide_version_5(object: &mut Object, is_earlier_revision: bool) -> Result<(), Problem> {
     match object {
-        Object::Segment(it) if !is_earlier_revision => (it.check, it.balance, it.weights) = Default::default(),
+        Object::Segment(it) if !is_earlier_revision => {
+            (it.check, it.balance, it.weights, it.offline_for) = Default::default();
+        }
         _ if object.needs_version_5() => {
             let name = object.key().name;
             return Err(Problem::conflict(format!("`{name}` has settings that this CLI does not know: upgrade it")));
@@ -52,7 +54,7 @@ pub(crate) fn keep_version_5(state: &State, object: &mut Object) -> Option<()> {
                 .iter()
                 .find_map(|name| state.find::<Segment>(IndexKey::name(name)))?
                 .spec(state);
-            (it.check, it.balance, it.weights) = (old.check, old.balance, old.weights);
+            (it.check, it.balance, it.weights, it.offline_for) = (old.check, old.balance, old.weights, old.offline_for);
         }
         Object::PortalGroup(it) => it.region = state.find::<PortalGroup>(IndexKey::name(&it.name))?.spec.region,
         Object::Region(it) => it.audit_boundary = state.find::<Region>(IndexKey::name(&it.name))?.audit_boundary,

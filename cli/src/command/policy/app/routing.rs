@@ -1,10 +1,11 @@
-//! The options of `app create` and `app set` for health checks and balancing.
+//! The options of `app create` and `app set` for health checks, balancing and offline access.
 
 use anyhow::{Context as _, ensure};
 use selvedge_domain::spec::{Check, CheckProtocol, HealthChecks, Segment};
 
 /// The IDs of the options.
-pub(super) const OPTIONS: [&str; 6] = ["check", "check_path", "check_status", "check_port", "balance", "weight"];
+pub(super) const OPTIONS: [&str; 7] =
+    ["check", "check_path", "check_status", "check_port", "balance", "weight", "offline_for"];
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Routing {
@@ -26,6 +27,9 @@ pub(super) struct Routing {
     /// Share of users for each connector group, such as `dc=90,cloud=10`; '' removes the weights
     #[arg(long, alias = "weights", value_name = "GROUP=WEIGHT", value_delimiter = ',')]
     weight: Vec<String>,
+    /// Keep it reachable without a quorum for this long, such as `8h`, or `off`; revocations can take as long
+    #[arg(long, value_name = "DURATION")]
+    offline_for: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -61,6 +65,9 @@ impl Routing {
             check.port = self.check_port.map_or(check.port, u32::from);
         }
         app.balance = self.balance.unwrap_or(app.balance);
+        if let Some(period) = &self.offline_for {
+            app.offline_for = if period == "off" { String::new() } else { period.clone() };
+        }
         if !self.weight.is_empty() {
             app.weights.clear();
         }

@@ -10,7 +10,7 @@ use crate::rows::{Delegation, Segment};
 use crate::segment::parse_network;
 
 /// The hosts and networks of a segment or an allotment.
-pub(super) struct Destinations {
+pub(crate) struct Destinations {
     pub hosts: Vec<Pattern>,
     pub networks: Vec<IpNet>,
 }
@@ -57,7 +57,7 @@ impl Destinations {
 
 /// Hosts and networks, indexed so that comparing an entry with all of them takes logarithmic time.
 #[derive(Default)]
-pub(super) struct DestinationSet {
+pub(crate) struct DestinationSet {
     exact: BTreeSet<String>,
     /// The domains of wildcards.
     below: BTreeSet<String>,

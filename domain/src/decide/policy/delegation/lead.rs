@@ -73,6 +73,8 @@ impl Transaction {
                     check_is_within(delegation, allotted, new).map_err(refused)?;
                     if changes_check(old, new) {
                         Some("leads cannot change `check`, or the hosts and ports that it is sent to")
+                    } else if changes_offline_access(old, new) {
+                        Some("leads cannot change `offline_for`, or the hosts, ports and connectors that it covers")
                     } else {
                         changes_reserved_field(old, new)
                             .then_some("leads cannot change `groups`, `owners` or `regions`")
@@ -193,6 +195,15 @@ fn changes_check(old: Option<&Segment>, new: &Segment) -> bool {
         Some((it.check.clone()?, Vec::from_iter(it.checked_hosts()), Vec::from_iter(it.checked_ports())))
     };
     old.and_then(request) != request(new)
+}
+
+/// Offline access delays revocations.
+fn changes_offline_access(old: Option<&Segment>, new: &Segment) -> bool {
+    let covered = |it: &Segment| {
+        let reach = (it.hosts.clone(), it.networks.clone(), it.ports.clone(), it.connector_groups.clone());
+        (it.offline_ms > 0).then_some((it.offline_ms, reach))
+    };
+    old.and_then(covered) != covered(new)
 }
 
 fn refused(message: impl Into<String>) -> Rejected {

@@ -4,7 +4,7 @@
 //! **Invariant:** a lead's policy names only segments of its own group.
 //! **Invariant:** nobody becomes a lead by getting a name.
 
-mod destinations;
+pub(crate) mod destinations;
 pub(crate) mod lead;
 mod restrictions;
 

@@ -1,0 +1,5 @@
+about: A region with offline access is cut off, while users are revoked in the others.
+offline_for: 1h
+faults:
+  - cut: frankfurt
+    for: 25s
