@@ -136,6 +136,10 @@ fn a_connector_reloads_its_file_on_sighup_and_lets_sessions_finish_on_sigterm() 
     live.read_exact(&mut answer).expect("an answer");
     load(&right.replace("\"127.0.0.1\"]", "\"127.0.0.2\"]"));
     assert!(is_cut(&mut live), "no longer allowed");
+    // Otherwise the connector's report of that could reach the broker after the next session has opened.
+    let path =
+        ["path", "--user", "ann@test.example", "--host", "shop.internal", "--port", &shop.app.port().to_string()];
+    wait("the broker to know", || shop.deployment.run(&path).status.code() == Some(1));
     load(&right);
 
     let mut live = session(address);
