@@ -225,7 +225,7 @@ impl Role {
             parked: Parked::new(config.parked_hops),
             spares: spares::Spares::default(),
             health: Health::default(),
-            offline: offline::Offline::open(end.dir()),
+            offline: offline::Offline::open(&end),
             config: ArcSwap::from_pointee(config),
             end,
             links,

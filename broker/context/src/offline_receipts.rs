@@ -6,14 +6,15 @@ use selvedge_api::change::OpenConnector;
 use selvedge_cluster::Done;
 use selvedge_domain::state::Table;
 use selvedge_domain::{Id, offline};
+use selvedge_proto::feature::OFFLINE;
 use tokio::time::Instant;
 
 use crate::BrokerContext;
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Returns the connectors that may still carry offline sessions by an earlier state. Those that are not attached are not
-/// waited for.
+/// Returns the connectors that may still carry offline sessions by an earlier state. Those that are not attached, or too
+/// old to confirm, are not waited for.
 pub(crate) async fn open(context: &BrokerContext, done: &Done, deadline: Instant) -> Vec<OpenConnector> {
     let cluster = &context.cluster;
     if cluster.state().count(Table::OfflineGrant) == 0 {
@@ -29,8 +30,12 @@ pub(crate) async fn open(context: &BrokerContext, done: &Done, deadline: Instant
         let confirmed = |connector| attached.get(&connector)?.rules.map(|at| Id::new(at.epoch, at.seq));
         let steady_ms = context.edge.as_ref().map_or(u64::MAX, |edge| edge.steady_time_ms());
         let mut open = offline::outstanding(&cluster.state(), cluster.retention_ms().min(steady_ms));
-        open.retain(|it| confirmed(it.connector) < Some(done.position));
-        if !open.iter().any(|it| attached.contains_key(&it.connector)) || Instant::now() >= deadline {
+        // A position that the log lacks was made up by a broker, and keeps the connector from taking true ones.
+        let confirming = done.position..=cluster.state().position();
+        open.retain(|it| !confirmed(it.connector).is_some_and(|at| confirming.contains(&at)));
+        let can_confirm =
+            |connector| attached.get(&connector).is_some_and(|it| it.features.iter().any(|it| it == OFFLINE));
+        if !open.iter().any(|it| can_confirm(it.connector)) || Instant::now() >= deadline {
             return open.into_iter().map(OpenConnector::from).collect();
         }
         tokio::time::sleep(LOOK_INTERVAL).await;

@@ -11,7 +11,8 @@ use tokio::process::{Child, Command};
 use crate::sandbox::Isolation;
 
 /// As root, sshd needs an account and a directory for privilege separation. They exist only in its own mount namespace.
-const WITH_ACCOUNTS: &str = r#"mount --bind passwd /etc/passwd &&
+/// That must not keep the brokers' disks mounted, or they could not be powered on again.
+const WITH_ACCOUNTS: &str = r#"umount --lazy ../*/disk 2>/dev/null; mount --bind passwd /etc/passwd &&
 { [ -d /run/sshd ] || { mount -t tmpfs chaos /run && mkdir -m 755 /run/sshd; }; } && exec "$@""#;
 const ACCOUNTS: &str = "chaos:*:0:0::/:/bin/sh\nsshd:*:65534:65534::/:/bin/false\n";
 const SERVER_CONFIG: &str =

@@ -17,7 +17,7 @@ pub const SCENARIOS: &[(&str, &str)] = scenarios![
     "all-brokers-killed",
     "region-lost",
     "two-regions-lost",
-    "offline-region-isolated",
+    "offline-region-cut",
     "minority-partition",
     "one-way-partition",
     "two-brokers-apart",

@@ -11,11 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use selvedge_link::end::Fence;
+use selvedge_link::end::{End, Fence};
 use selvedge_link::stream::{Answer, Link};
 use selvedge_proto::clock::{Moment, boot_ms};
 use selvedge_proto::control::{OfflineAnswer, OfflineAsk, Position, from_end};
 use selvedge_proto::{jobs, private_file, state_file};
+use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -32,6 +33,8 @@ const SAVE_INTERVAL_MS: u64 = 30_000;
 
 pub(super) struct Offline {
     path: PathBuf,
+    /// The cluster and this connector's ID in it.
+    owner: String,
     inner: Mutex<Inner>,
     /// Notified when there is something to save, or to tell the brokers.
     news: Notify,
@@ -47,10 +50,12 @@ struct Inner {
 }
 
 impl Offline {
-    pub(super) fn open(dir: &Path) -> Self {
-        let path = dir.join(FILE_NAME);
-        let rules = Rules::new(state_file::or_report(state_file::json(&path, state_file::REBUILT)));
-        Self { path, inner: Mutex::new(Inner { rules, ..Inner::default() }), news: Notify::new() }
+    pub(super) fn open(end: &End) -> Self {
+        let path = end.dir().join(FILE_NAME);
+        let owner = format!("{:032x} {}", u128::from_be_bytes(end.anchors.cluster_id()), end.spiffe);
+        let saved: Option<Saved> = state_file::or_report(state_file::json(&path, state_file::REBUILT));
+        let rules = Rules::new(saved.filter(|it| it.owner == owner).map(|it| it.grant));
+        Self { path, owner, inner: Mutex::new(Inner { rules, ..Inner::default() }), news: Notify::new() }
     }
 
     pub(super) fn set_wanted(&self, node: u64, is_wanted: bool) {
@@ -107,7 +112,7 @@ impl Inner {
 /// Asks and saves until `shutdown`.
 pub(super) async fn run(role: Arc<Role>, shutdown: CancellationToken) {
     let offline = &role.offline;
-    let mut file = File::new(offline.path.clone());
+    let mut file = File { path: offline.path.clone(), owner: offline.owner.clone(), saved: None, confirmed: None };
     let mut asks = JoinSet::new();
     loop {
         if role.links.is_rejected() {
@@ -153,19 +158,23 @@ async fn ask(role: Arc<Role>, link: Arc<Link>, confirmed: Option<Place>) -> Opti
     (!role.end.is_compromised(link.authority)).then(|| role.offline.take(node, &answer, asked))
 }
 
+/// Positions mean nothing after the directory has been enrolled again.
+#[derive(Serialize, Deserialize)]
+struct Saved {
+    owner: String,
+    grant: Grant,
+}
+
 /// The grant on disk.
 struct File {
     path: PathBuf,
+    owner: String,
     /// `None` while it is unknown.
     saved: Option<Option<Grant>>,
     confirmed: Option<Place>,
 }
 
 impl File {
-    fn new(path: PathBuf) -> Self {
-        Self { path, saved: None, confirmed: None }
-    }
-
     async fn save(&mut self, grant: Option<Grant>, is_outage: bool) {
         let is_recent = |old: &Grant, new: &Grant| {
             !is_outage
@@ -177,7 +186,8 @@ impl File {
             *old == grant || old.as_ref().zip(grant.as_ref()).is_some_and(|(old, new)| is_recent(old, new))
         };
         if !self.saved.as_ref().is_some_and(is_saved) {
-            let (path, new) = (self.path.clone(), grant.clone());
+            let path = self.path.clone();
+            let new = grant.clone().map(|grant| Saved { owner: self.owner.clone(), grant });
             match tokio::task::spawn_blocking(move || write(&path, new.as_ref()))
                 .await
                 .map_err(io::Error::other)
@@ -195,7 +205,7 @@ impl File {
 }
 
 /// On a full disk, having no file is as safe as having the new one.
-fn write(path: &Path, grant: Option<&Grant>) -> io::Result<()> {
+fn write(path: &Path, grant: Option<&Saved>) -> io::Result<()> {
     if let Some(grant) = grant
         && private_file::replace(path, &serde_json::to_vec(grant)?).is_ok()
     {

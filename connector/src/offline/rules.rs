@@ -13,6 +13,8 @@ use serde::{Deserialize, Serialize};
 pub const ANSWER_LIFE_MS: u64 = 4_000;
 /// After the first answer without a lease, the other brokers get this long to be reached.
 pub const SEARCH_MS: u64 = 2_000;
+/// The longest `offline_for`, whatever a broker says.
+const GRANT_MS_MAX: u64 = 7 * 86_400_000;
 
 /// An epoch and a sequence number.
 pub type Place = (u32, u64);
@@ -58,7 +60,8 @@ impl Rules {
             // Another broker may be ahead, with a shorter setting.
             if self.grant.as_ref().is_none_or(|old| old.position <= position) {
                 let floor = place(answer.floor).max(self.grant.as_ref().map_or((0, 0), |old| old.floor));
-                let applications_ms = answer.granted_ms.clone().into_iter().collect();
+                let applications_ms =
+                    answer.granted_ms.iter().map(|(id, ms)| (id.clone(), GRANT_MS_MAX.min(*ms))).collect();
                 self.grant = Some(Grant { position, floor, asked, applications_ms });
             }
             return BTreeMap::new();

@@ -80,7 +80,10 @@ pub fn served_by<'a>(
 /// For how many milliseconds from now a connector may carry each application, if it hears of no lease again.
 pub fn granted(state: &State, connector: Id, now_ms: u64) -> BTreeMap<Id, u64> {
     let applications = applications(state);
-    let left = |it: &Segment| (it.id(), it.offline_ms.min(covered_ms(state, connector, it.id(), now_ms)));
+    // One that has joined by a rule is deleted, with its grants, when its identity expires.
+    let identity = state.by_id::<Connector>(connector).and_then(|it| state.ephemeral(&it.key_sha256));
+    let life_ms = identity.map_or(u64::MAX, |it| safely_before_ms(it.expires_ms, now_ms));
+    let left = |it: &Segment| (it.id(), it.offline_ms.min(life_ms).min(covered_ms(state, connector, it.id(), now_ms)));
     served_by(state, connector, &applications).map(left).filter(|(_, left_ms)| *left_ms > 0).collect()
 }
 
@@ -134,8 +137,12 @@ fn reserve_ms(setting_ms: u64) -> u64 {
     (setting_ms / 20).max(10_000)
 }
 
-/// How long a connector may count on its own clock without passing the end of its grant.
 fn covered_ms(state: &State, connector: Id, segment: Id, now_ms: u64) -> u64 {
     let grant = state.row::<OfflineGrant>(&OfflineGrant::key_of(connector, segment));
-    grant.map_or(0, |it| it.until_ms.saturating_sub(now_ms + TIME_ERROR_MS) * 100 / 111)
+    grant.map_or(0, |it| safely_before_ms(it.until_ms, now_ms))
+}
+
+/// How long a connector may count on its own clock without passing a cluster time.
+fn safely_before_ms(until_ms: u64, now_ms: u64) -> u64 {
+    until_ms.saturating_sub(now_ms + TIME_ERROR_MS) * 100 / 111
 }

@@ -1,5 +1,7 @@
 use super::*;
-use crate::command::{Actor, Body, DeleteConnector, DeleteUser, GrantOffline, RejectedCode, Revoke, Subject};
+use crate::command::{
+    Actor, Body, CreateEnrolKey, DeleteConnector, DeleteUser, GrantOffline, RejectedCode, Revoke, Subject,
+};
 use crate::decide::{BeginEpoch, Beyond};
 use crate::rows::EnrolKind;
 use crate::testing::{self, CLUSTER_ID, NODE, Replica, apply, objects};
@@ -18,7 +20,8 @@ fn granted_replica() -> (Replica, Id) {
     replica.done(replica.owner(), apply(testing::group_objects()));
     replica.done(replica.owner(), segment("ssh", "offline_for: 60m"));
     replica.done(replica.owner(), segment("wiki", ""));
-    replica.done(replica.owner(), testing::key(EnrolKind::Connector, "g", 1));
+    let Body::CreateEnrolKey(key) = testing::key(EnrolKind::Connector, "g", 1) else { unreachable!() };
+    replica.done(replica.owner(), Body::CreateEnrolKey(CreateEnrolKey { ephemeral: true, ..key }));
     let connector = replica.done(replica.enrolment(), testing::enrol(EnrolKind::Connector, 1))[0];
     assert!(granted(&replica.state, connector, replica.now_ms).is_empty(), "nothing before the log has it");
     replica.done(Actor::BROKER, Body::GrantOffline(GrantOffline { connectors: vec![connector] }));
@@ -65,6 +68,14 @@ fn a_grant_outlasts_its_setting_and_a_revocation_until_the_connector_is_deleted(
     assert_eq!(outstanding(&replica.state, replica.now_ms), before);
     replica.done(replica.owner(), Body::DeleteConnector(DeleteConnector { connector }));
     assert_eq!(outstanding(&replica.state, replica.now_ms), []);
+}
+
+#[test]
+fn a_silent_ephemeral_connector_is_kept_until_its_grant_ends() {
+    let (replica, connector) = granted_replica();
+    let until_ms = outstanding(&replica.state, replica.now_ms)[0].until_ms;
+    assert_eq!(replica.state.abandoned_connectors(until_ms - 1), []);
+    assert_eq!(replica.state.abandoned_connectors(until_ms), [connector]);
 }
 
 #[test]

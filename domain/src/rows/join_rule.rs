@@ -177,6 +177,10 @@ impl State {
             return false;
         }
         let key = connector.id().key();
+        // It may be cut off and serving offline, which receipts must be able to say.
+        if self.rows_under::<super::OfflineGrant>(&key).any(|grant| grant.until_ms > now_ms) {
+            return false;
+        }
         let is_there = |node| self.broker_standing(node).is_some_and(|broker| !broker.removed);
         let seen = self.rows_under::<super::Availability>(&key);
         let last_ms = seen.map(|seen| if seen.up && is_there(seen.broker) { now_ms } else { seen.since_ms }).max();

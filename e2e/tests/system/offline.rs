@@ -23,8 +23,8 @@ fn grant(deployment: &Deployment, connector: &str, applications: &[&str], period
     }
     wait("the connector's grant", || {
         let grant = std::fs::read(deployment.path(connector).join("offline.json")).unwrap_or_default();
-        let grant = serde_json::from_slice::<Value>(&grant).unwrap_or_default();
-        grant["applications_ms"].as_object().is_some_and(|it| it.len() == applications.len())
+        let saved = serde_json::from_slice::<Value>(&grant).unwrap_or_default();
+        saved["grant"]["applications_ms"].as_object().is_some_and(|it| it.len() == applications.len())
     });
 }
 

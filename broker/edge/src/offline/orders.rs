@@ -10,6 +10,7 @@ use selvedge_domain::rows::{Connector, Directory, User, Workload};
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Id, State};
 use selvedge_proto::clock::boot_ms;
+use selvedge_proto::feature::OFFLINE;
 use serde::{Deserialize, Serialize};
 
 use crate::Edge;
@@ -103,7 +104,8 @@ impl Edge {
     /// Describes offline access at this broker.
     pub fn offline_status(&self) -> OfflineStatus {
         let (state, has_lease) = (self.ground.state(), self.ground.lease_open());
-        let holders = offline::outstanding(&state, self.ground.now_ms());
+        let mut holders = offline::outstanding(&state, self.ground.now_ms());
+        holders.retain(|it| self.ends.connector(it.connector).is_none_or(|end| end.has_feature(OFFLINE)));
         let name_of = |id: Id| state.by_id::<Connector>(id).map(|it| it.name);
         let applications = offline::applications(&state).into_iter().map(|segment| {
             let left = self.window_left_ms(&segment, None);

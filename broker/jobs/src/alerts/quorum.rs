@@ -36,7 +36,7 @@ pub async fn record_outages(context: Arc<JobsContext>, exporter: Arc<Exporter>) 
             continue;
         }
         let reason = why_no_lease(&context.cluster.state(), &context.cluster.status());
-        tracing::warn!(code = "SE0414", reason, "this broker admits no sessions");
+        tracing::warn!(code = "SE0414", reason, "this broker admits no sessions, except by `offline_for`");
         context.outage.send_replace(true);
         exporter.announce_outage(&record(&context, "down", since_ms, Some(reason))).await;
         while !lease.open() {

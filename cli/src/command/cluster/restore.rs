@@ -201,6 +201,9 @@ pub fn changes_to_repeat(restored: &Restored) -> Vec<String> {
 }
 
 pub fn show_changes_to_repeat(restored: &Restored) -> anyhow::Result<()> {
+    for connector in open_connectors(restored) {
+        output::line(format_args!("offline   {}", crate::command::offline_risk(&connector)))?;
+    }
     if !restored.beyond.lost.is_empty() {
         output::line(
             "\nThese later changes may have taken access away, and are listed only once. Repeat them before you release \
@@ -250,9 +253,6 @@ fn show(restored: &Restored, of: &OfBroker, token: Option<&str>) -> anyhow::Resu
         }
         false => "access    unchanged: a majority of the voters survived, so no acknowledged write is lost",
     })?;
-    for connector in open_connectors(restored) {
-        output::line(format_args!("offline   {}", crate::command::offline_risk(&connector)))?;
-    }
     show_changes_to_repeat(restored)?;
     if let Some(token) = token {
         output::line(format_args!(
