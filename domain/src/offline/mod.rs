@@ -44,7 +44,7 @@ pub fn parse_setting(segment: &spec::Segment) -> Result<u64, String> {
     let seconds = crate::policy::parse_seconds("offline_for", &segment.offline_for).ok();
     let Some(ms) = seconds.map(|it| it.saturating_mul(1_000)).filter(|ms| *ms <= SETTING_MS_MAX) else {
         return Err(
-            "`offline_for` must be a duration of at most 7 days, such as `30m`, `8h` or `7d`; omit it for none".into(),
+            "`offline_for` must be a whole number with one unit, such as `90m` or `8h`, and at most `7d`; to turn it off, omit it or use `--offline-for off`".into(),
         );
     };
     if segment.internet || segment.hold_s == Some(0) {

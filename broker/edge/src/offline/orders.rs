@@ -105,7 +105,8 @@ impl Edge {
     pub fn offline_status(&self) -> OfflineStatus {
         let (state, has_lease) = (self.ground.state(), self.ground.lease_open());
         let mut holders = offline::outstanding(&state, self.ground.now_ms());
-        holders.retain(|it| self.ends.connector(it.connector).is_none_or(|end| end.has_feature(OFFLINE)));
+        let online = self.machines();
+        holders.retain(|it| online.get(&it.connector).is_some_and(|it| it.features.iter().any(|it| it == OFFLINE)));
         let name_of = |id: Id| state.by_id::<Connector>(id).map(|it| it.name);
         let applications = offline::applications(&state).into_iter().map(|segment| {
             let left = self.window_left_ms(&segment, None);

@@ -39,6 +39,8 @@ use crate::verdict::judge::{Refusal, Unapproved, how_to_log_in};
 use crate::verdict::lacking::Lacking;
 use crate::{Edge, metrics, random_u128, trace};
 
+const NO_OFFLINE_CONNECTOR: &str = "no connector carries it offline for this broker";
+
 /// Maximum number of path candidates in one record.
 const CANDIDATES_RECORDED_MAX: usize = 32;
 /// Maximum characters of the program name that a caller claims.
@@ -169,7 +171,7 @@ async fn admit(
         let selection = edge.routing.select_offline(&state, segment.id(), &session.endpoint, asker, &accepting);
         if selection.choice.chosen.is_none() {
             drop(entered);
-            return Err(denial.without_quorum("no connector carries it offline for this broker").await);
+            return Err(denial.without_quorum(NO_OFFLINE_CONNECTOR).await);
         }
         selection
     } else {
@@ -587,9 +589,17 @@ impl Edge {
         };
         let state = self.ground.state();
         let matched = endpoint_of(open)
-            .and_then(|it| Some(self.decider.indexes(&state).segments.matched(&it).first()?.name.clone()));
+            .and_then(|it| self.decider.indexes(&state).segments.matched(&it).first().map(|it| it.segment));
+        let segment = matched.and_then(|id| state.by_id::<Segment>(id)).unwrap_or_default();
+        let detail = match self.offline_left_ms(&segment, caller.principal) {
+            _ if !detail.is_empty() || segment.offline_ms == 0 => detail,
+            Err(why) => why.as_str(),
+            Ok(_) if self.offline_connectors(&state, &segment).is_empty() => NO_OFFLINE_CONNECTOR,
+            Ok(_) if open.may_be_offline || open.port == 0 => detail,
+            Ok(_) => "the client is too old for offline access",
+        };
         let record = Denied {
-            segment_name: matched.unwrap_or_default(),
+            segment_name: segment.name,
             detail: detail.to_owned(),
             ..denial.record(&state, Denied::NO_QUORUM, None)
         };

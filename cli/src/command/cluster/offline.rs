@@ -73,7 +73,7 @@ fn show(status: &OfflineStatus) -> anyhow::Result<()> {
     let row = |it: &OfflineApplication| {
         let state = match (&it.problem, it.connectors.is_empty(), status.has_lease) {
             (Some(problem), ..) => problem.clone(),
-            (None, true, true) => "no connector holds a grant".to_owned(),
+            (None, true, true) => "no connector that is online holds a grant".to_owned(),
             (None, true, false) => "no connector carries it offline for this broker".to_owned(),
             (None, false, true) => "ready".to_owned(),
             (None, false, false) => format!("served for another {}", span(it.left_ms)),

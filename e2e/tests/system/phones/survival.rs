@@ -60,7 +60,7 @@ fn sessions_survive_roaming_and_a_killed_broker_and_another_portal_knows_the_sam
 #[ignore = "interop"]
 fn a_signed_in_phone_keeps_applications_with_offline_access() {
     let Some(mut office) = Office::open(3, "") else { return };
-    let phone = office.signed_in("ann", "own", 1);
+    let phone = office.signed_in("ann", "pixel", 2);
     let mut open = office.session(&phone);
     crate::offline::lose_quorum(&mut office.deployment, "connector", &["shop", "voice"], "1h");
     selvedge_e2e::shop::talk(&mut open);
