@@ -25,6 +25,8 @@ features! {
     5 => {
         /// A voter can become a learner again.
         Demotion,
+        /// When a directory renames a user, whoever gets the old name also gets the restrictions on it.
+        NameHandover,
     }
     4 => {
         /// An audit record of a change has the row as it was before.

@@ -9,11 +9,13 @@ use askama::Template;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use selvedge_api::config::{ApplyAnswer, ApplyRequest, ObjectChange, ObjectList, SimulateRequest, Simulated};
+use selvedge_api::effects::{AccessChange, AccessEffects};
 use selvedge_api::people::GroupList;
 use selvedge_broker_web::ask::{Ask, Refused};
 use selvedge_broker_web::login::console_page;
 use selvedge_domain::Permission;
 use selvedge_domain::document::{self, Wrong, diff};
+use selvedge_domain::policy::effects::{Certainty, Direction};
 use selvedge_domain::spec::{Edit, Key, Object, SecretText};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -124,6 +126,7 @@ struct Page {
 #[derive(Default)]
 struct Review {
     differences: Vec<Difference>,
+    access: AccessEffects,
     /// What its author may not expect.
     warnings: Vec<String>,
     tests: String,
@@ -410,6 +413,7 @@ async fn examined(visitor: &Visitor, draft: &Draft) -> Result<(u64, Review), Ref
         let similar = one.similar.as_deref().map(|name| format!(" Did you mean {name}?")).unwrap_or_default();
         format!("{} {} was not found.{similar}", one.kind, one.name)
     }));
+    review.access = own.access.clone().unwrap_or_default();
     review.misses_names = !own.unresolved.is_empty();
     review.tests = match (own.tests.passed, &own.tests.failed) {
         (0, failed) if failed.is_empty() => String::new(),
@@ -486,22 +490,31 @@ impl Review {
 
     /// What matters most.
     fn finding(&self) -> String {
-        let people = |allowed: bool| {
-            let users = self.verdicts.iter().filter(|verdict| verdict.allowed == allowed).map(|verdict| &verdict.user);
-            users.collect::<BTreeSet<_>>().len()
+        let AccessEffects { gaining, losing, changes, complete, .. } = &self.access;
+        // A change of conditions or destinations can go either way.
+        let verb = |direction| {
+            let is_sure = |it: &AccessChange| it.direction == direction && it.certainty != Certainty::Possible;
+            if changes.iter().any(is_sure) { "would" } else { "may" }
         };
-        if self.misses_names {
-            return "This change refers to names that do not exist".to_owned();
-        }
-        match (people(false), people(true)) {
-            (0, 0) if !self.moves.is_empty() => "Users would need a new address".to_owned(),
-            (0, 0) if self.untried.is_empty() && self.missing.is_empty() && !self.is_partial => {
-                format!("No impact on access recorded in the last {TRIED_DAYS} days")
+        let to = match &changes[..] {
+            [first, others @ ..] if first.kind == "application" && others.iter().all(|it| it.name == first.name) => {
+                format!(" to {}", first.name)
             }
+            _ => String::new(),
+        };
+        let (gain, loss) = (verb(Direction::Gain), verb(Direction::Loss));
+        let finding = match (gaining.total(), losing.total()) {
+            _ if self.misses_names => "This change refers to names that do not exist".to_owned(),
+            _ if !self.moves.is_empty() && self.verdicts.is_empty() && gaining == losing => {
+                "Users would need a new address".to_owned()
+            }
+            (0, 0) if *complete && changes.is_empty() => "Nobody gains or loses access".to_owned(),
             (0, 0) => "Review this change".to_owned(),
-            (0, gain) => format!("{} would gain access", count(gain, "user")),
-            (lose, _) => format!("{} would lose access", count(lose, "user")),
-        }
+            (_, 0) => format!("{gaining} {gain} gain access{to}"),
+            (0, _) => format!("{losing} {loss} lose access{to}"),
+            _ => format!("{gaining} {gain} gain access{to}, and {losing} {loss} lose it"),
+        };
+        sentence(&finding).trim_end_matches('.').to_owned()
     }
 }
 

@@ -1,5 +1,5 @@
 //! Who would gain or lose access by a sync's run. Its changes are applied to a copy of the state, with the directory's
-//! own permissions, and both states are judged as in an access review.
+//! own permissions, and both states are compared.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,9 +12,9 @@ use selvedge_broker_context::input::{Whole, json};
 use selvedge_broker_context::{Problem, spelling};
 use selvedge_broker_core::background;
 use selvedge_domain::command::{Body, ChangeGroup, GroupFields, ReplaceUser, UserFields};
-use selvedge_domain::policy::{self, Entitlements, PolicyIndex, Principal};
-use selvedge_domain::rows::{AdminRole, Group, Segment, User};
-use selvedge_domain::segment::SegmentIndex;
+use selvedge_domain::policy::Principal;
+use selvedge_domain::policy::effects::{self, Certainty, Direction, Effect, IndexedState, Target};
+use selvedge_domain::rows::{Group, User};
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Changes, Command, Id, State as Applied};
 use serde_json::Value;
@@ -26,9 +26,6 @@ use crate::ScimContext;
 
 /// Time limit for one request's computation.
 const TIME_MAX: Duration = Duration::from_secs(25);
-
-/// Names of applications and roles, by user.
-type Access = BTreeMap<Id, BTreeSet<String>>;
 
 /// `POST /Sync/preview`.
 pub(super) async fn preview(
@@ -66,18 +63,36 @@ fn compare(
             names.insert(row.id(), user.user_name);
         }
     }
-    let after = trial.state;
-    let ids = Vec::from_iter(names.keys().copied());
     let indexes = context.decider.indexes(before);
-    let had = access(before, &indexes.segments, &indexes.policies, &ids, deadline)?;
-    // Not through the decider, which would use these indexes for the next real revision.
-    let has = access(&after, &indexes.segments.rebuild(&after), &indexes.policies.rebuild(&after), &ids, deadline)?;
-    let changes = names.into_iter().filter(|(id, _)| had[id] != has[id]).map(|(id, user_name)| UserAccessChange {
-        user_name,
-        gains: has[&id].difference(&had[&id]).cloned().collect(),
-        loses: had[&id].difference(&has[&id]).cloned().collect(),
+    let indexed = IndexedState::new(before, &indexes.segments, &indexes.policies);
+    let has_time = || Instant::now() <= deadline;
+    let comparison = effects::compare(&indexed, &indexed.similar(&trial.state), before.time_ms(), &has_time);
+    // It is complete unless the time has run out.
+    check_time(deadline)?;
+    let changes = names.into_iter().map(|(id, user_name)| {
+        let [gains, loses] = [Direction::Gain, Direction::Loss].map(|direction| {
+            let own = comparison
+                .effects
+                .iter()
+                .filter(|(it, concerned)| it.direction == direction && concerned.contains(&Principal::User(id)));
+            Vec::from_iter(BTreeSet::from_iter(own.map(|(effect, _)| label(effect))))
+        });
+        UserAccessChange { user_name, gains, loses }
     });
-    Ok(SyncAccess { users: changes.collect() })
+    Ok(SyncAccess { users: changes.filter(|it| !it.gains.is_empty() || !it.loses.is_empty()).collect() })
+}
+
+fn label(effect: &Effect) -> String {
+    let name = match &effect.target {
+        Target::Role(role) => format!("administrator role {role}"),
+        Target::Delegation(_) => "administrator role lead".to_owned(),
+        Target::Application(name) | Target::Egress(name) | Target::Talk(name) => name.clone(),
+    };
+    if effect.certainty == Certainty::Always && effect.from_ms.is_none() {
+        name
+    } else {
+        format!("{name} (conditional)")
+    }
 }
 
 /// A copy of the state that the changes are made to.
@@ -101,7 +116,8 @@ impl Trial<'_> {
             }
             _ => old.as_ref().map_or_else(UserFields::default, fields_of),
         };
-        let fields = UserFields { user_name: name.clone(), active: user.active, ..fields };
+        let attributes = without(fields.attributes, &user.withdrawn);
+        let fields = UserFields { user_name: name.clone(), active: user.active, attributes, ..fields };
         let id = old.as_ref().map(User::id);
         let key = IndexKey::scoped(self.asked.directory, &name);
         // The run frees the name first, though that change may be in another request.
@@ -172,38 +188,14 @@ fn fields_of(user: &User) -> UserFields {
     UserFields { user_name, external_id, display_name, active, attributes }
 }
 
-/// The result has an entry for each of `ids`.
-fn access(
-    state: &Applied,
-    segments: &SegmentIndex,
-    policies: &PolicyIndex,
-    ids: &[Id],
-    deadline: Instant,
-) -> Result<Access, Error> {
-    let mut access: Access = ids.iter().map(|id| (*id, BTreeSet::new())).collect();
-    let mut logins_by_user = BTreeMap::new();
-    let is_admitted = |user: &User| user.is_enabled() && !state.is_held(user.id(), user.vouched_epoch);
-    for user in ids.iter().filter_map(|id| state.by_id::<User>(*id)).filter(is_admitted) {
-        let roles = state.roles_of(&user).filter(|role| *role != AdminRole::Unspecified);
-        access.insert(user.id(), roles.map(|role| format!("administrator role {}", role.name())).collect());
-        let with_claims = |login| policy::Context::default().with_login(state, user.id(), Some(login));
-        let mut logins = Vec::from_iter(state.logins_of(user.id()).into_iter().map(with_claims));
-        if logins.is_empty() {
-            logins.push(policy::Context::default());
-        }
-        logins_by_user.insert(user.id(), logins);
-    }
-    for segment in state.rows::<Segment>() {
-        check_time(deadline)?;
-        let entitlements = Entitlements::new(state, segments, policies, segment.id());
-        for (id, logins) in &logins_by_user {
-            if let Some(found) = entitlements.of(Principal::User(*id), logins) {
-                let suffix = if found.is_conditional { " (conditional)" } else { "" };
-                access.entry(*id).or_default().insert(format!("{}{suffix}", segment.name));
-            }
-        }
-    }
-    Ok(access)
+/// Removes attributes from the stored form, in which those of an extension are one level down.
+fn without(attributes: String, names: &[String]) -> String {
+    let Some(Value::Object(mut fields)) = serde_json::from_str(&attributes).ok().filter(|_| !names.is_empty()) else {
+        return attributes;
+    };
+    fields.retain(|name, _| !names.contains(name));
+    fields.values_mut().filter_map(Value::as_object_mut).for_each(|it| it.retain(|name, _| !names.contains(name)));
+    Value::Object(fields).to_string()
 }
 
 fn check_time(deadline: Instant) -> Result<(), Error> {

@@ -5,7 +5,6 @@
 //! so the result may have too many people in it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use serde_json::{Value, json};
 
@@ -50,8 +49,11 @@ impl<'a> Entitlements<'a> {
         let mut relevant = policies.about(&resource_scopes(&involved));
         relevant.retain(|loaded| !loaded.is_simulated());
         let [for_users, for_workloads] = [false, true].map(|for_workloads| {
-            [true, false]
-                .map(|at_best| policies.with_only(relevant.iter().map(|it| settled(it, at_best, for_workloads))))
+            [true, false].map(|at_best| {
+                policies.with_only(
+                    relevant.iter().map(|it| settled(it, at_best, for_workloads && claims_vary_for_workloads(it))),
+                )
+            })
         });
         let dated = relevant.iter().filter(|it| it.row.expires_ms != 0);
         let end_dates = dated.map(|it| (it.row.name.clone(), it.row.expires_ms)).collect();
@@ -126,17 +128,7 @@ fn endpoints(state: &State, index: &SegmentIndex, segment: Id) -> Vec<Endpoint> 
         if !having.contains(&segment) {
             continue;
         }
-        let ranges = having.iter().filter_map(|id| all.get(id)).flat_map(|row| &row.ports);
-        let ports: BTreeSet<_> =
-            ranges.flat_map(|it| [(it.first, it.transport), (it.last + 1, it.transport)]).collect();
-        let endpoint = |(port, transport): (u32, i32)| {
-            Some(Endpoint {
-                host: host.clone(),
-                port: port.try_into().ok()?,
-                transport: Transport::try_from(transport).ok()?,
-            })
-        };
-        for endpoint in ports.into_iter().filter_map(endpoint).filter(is_own) {
+        for endpoint in port_edges(&host, having.iter().filter_map(|id| all.get(id))).into_iter().filter(is_own) {
             let overlap = segments_of(index, &endpoint).map(|list| Vec::from_iter(list.iter().map(|it| it.segment)));
             by_overlap.entry(overlap).or_insert(endpoint);
         }
@@ -145,8 +137,22 @@ fn endpoints(state: &State, index: &SegmentIndex, segment: Id) -> Vec<Endpoint> 
     by_overlap.into_values().chain(open.filter_map(|row| row.endpoint(state).ok()).filter(is_own)).collect()
 }
 
+/// An endpoint for the first port of each range, and for the first one after it.
+pub(super) fn port_edges<'a>(host: &Host, segments: impl IntoIterator<Item = &'a Segment>) -> Vec<Endpoint> {
+    let ranges = segments.into_iter().flat_map(|row| &row.ports);
+    let ports: BTreeSet<_> = ranges.flat_map(|it| [(it.first, it.transport), (it.last + 1, it.transport)]).collect();
+    let endpoint = |(port, transport): (u32, i32)| {
+        Some(Endpoint {
+            host: host.clone(),
+            port: port.try_into().ok()?,
+            transport: Transport::try_from(transport).ok()?,
+        })
+    };
+    ports.into_iter().filter_map(endpoint).collect()
+}
+
 /// A name for each pattern; for each network, its first address and the first one after it.
-fn sample_hosts(segment: &Segment) -> Vec<Host> {
+pub(super) fn sample_hosts(segment: &Segment) -> Vec<Host> {
     use std::net::IpAddr::{V4, V6};
     let names = segment.hosts.iter().filter_map(|it| Host::parse(&it.replacen('*', "any-other-name", 1)).ok());
     let addresses = segment.networks.iter().filter_map(|it| parse_network(it)).flat_map(|network| {
@@ -160,17 +166,20 @@ fn sample_hosts(segment: &Segment) -> Vec<Host> {
 }
 
 /// The segments that an endpoint matches, and the others that contain it.
-fn segments_of(index: &SegmentIndex, endpoint: &Endpoint) -> [Vec<Matched>; 2] {
+pub(super) fn segments_of(index: &SegmentIndex, endpoint: &Endpoint) -> [Vec<Matched>; 2] {
     let matched = index.matched(endpoint);
     let covering = index.covering(endpoint, &endpoint.host, &matched);
     [matched, covering]
 }
 
+pub(super) fn claims_vary_for_workloads(loaded: &Loaded) -> bool {
+    loaded.forbids() || loaded.body().is_ok_and(|body| !body.is_about_users)
+}
+
 /// A policy without conditions on the circumstances.
-fn settled(loaded: &Arc<Loaded>, at_best: bool, for_workloads: bool) -> Policy {
+pub(super) fn settled(loaded: &Loaded, at_best: bool, claims_vary: bool) -> Policy {
     let Ok(mut template) = serde_json::from_str::<Value>(&loaded.row.template) else { return loaded.row.clone() };
     let applies = at_best != loaded.forbids();
-    let claims_vary = for_workloads && (loaded.forbids() || loaded.body().is_ok_and(|body| !body.is_about_users));
     for clause in template.get_mut("conditions").and_then(Value::as_array_mut).into_iter().flatten() {
         let wanted = applies == (clause["kind"] == "when");
         settle(&mut clause["body"], wanted, claims_vary);
@@ -190,7 +199,7 @@ fn settle(condition: &mut Value, wanted: bool, claims_vary: bool) {
     }
 }
 
-fn can_vary(expression: &Value, claims_vary: bool) -> bool {
+pub(super) fn can_vary(expression: &Value, claims_vary: bool) -> bool {
     match expression {
         Value::Object(fields) => fields.iter().any(|(operator, operand)| match operator.as_str() {
             "Var" => operand == "context" || operand == "resource",

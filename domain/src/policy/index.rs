@@ -1,4 +1,4 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 use cedar_policy::{ActionConstraint, Effect, Policy, PolicyId, PolicySet, PrincipalConstraint};
@@ -166,6 +166,17 @@ impl PolicyIndex {
         index
     }
 
+    /// The same for policies that are loaded already, and are not about `talk`.
+    pub(super) fn with_loaded(&self, policies: impl Iterator<Item = Arc<Loaded>>) -> Self {
+        let mut index = self.with_only(std::iter::empty());
+        policies.for_each(|loaded| index.insert_loaded(loaded));
+        index
+    }
+
+    pub(super) fn by_id(&self, policy: Id) -> Option<&Arc<Loaded>> {
+        self.by_id.get(&policy)
+    }
+
     fn insert(&mut self, row: rows::Policy) {
         if !row.tests.is_empty() {
             self.tested.insert(row.id());
@@ -174,7 +185,10 @@ impl PolicyIndex {
             self.talk.insert(row.id(), row);
             return;
         }
-        let loaded = Arc::new(Loaded::new(row));
+        self.insert_loaded(Arc::new(Loaded::new(row)));
+    }
+
+    fn insert_loaded(&mut self, loaded: Arc<Loaded>) {
         self.tags.extend(&loaded.tags);
         for principal in loaded.principals() {
             let by_resource = Arc::make_mut(self.by_scope.entry(principal.clone()).or_default());
@@ -368,6 +382,16 @@ impl Loaded {
         self.mentions_forbid && self.body().is_ok_and(|body| body.effect == Effect::Forbid)
     }
 
+    /// The attributes of the principal that it reads.
+    pub fn attributes(&self) -> &BTreeSet<String> {
+        &self.tags.attributes
+    }
+
+    /// Returns true if it may read the principal's name.
+    pub fn reads_name(&self) -> bool {
+        serde_json::from_str(&self.row.template).is_ok_and(|template| reads_name(&template))
+    }
+
     pub fn policy_ref(&self) -> PolicyRef {
         PolicyRef { id: self.row.id(), name: self.row.name.clone() }
     }
@@ -410,6 +434,15 @@ impl Body {
             times,
             reads,
         })
+    }
+}
+
+/// Returns true if an expression reads an attribute `name`.
+pub(super) fn reads_name(expression: &Value) -> bool {
+    match expression {
+        Value::Object(fields) => expression["attr"] == "name" || fields.values().any(reads_name),
+        Value::Array(items) => items.iter().any(reads_name),
+        _ => false,
     }
 }
 

@@ -26,6 +26,7 @@ mod context;
 mod delegated;
 mod denied;
 mod disabled;
+pub mod effects;
 mod entitlement;
 mod evaluate;
 mod expected;

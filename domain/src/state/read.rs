@@ -125,7 +125,12 @@ impl State {
 
     /// The IDs of all directories, oldest first.
     pub(crate) fn directory_ids(&self) -> impl Iterator<Item = Id> {
-        self.tables[Table::Directory as usize].keys().filter_map(|key| Id::from_key(key.as_bytes()))
+        self.ids(Table::Directory)
+    }
+
+    /// The IDs of a table's rows, oldest first.
+    pub(crate) fn ids(&self, table: Table) -> impl Iterator<Item = Id> {
+        self.tables[table as usize].keys().filter_map(|key| Id::from_key(key.as_bytes()))
     }
 
     /// The name and kind of a directory.

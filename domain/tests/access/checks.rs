@@ -17,7 +17,7 @@ use serde_json::json;
 use crate::model::{self, Credential, Model};
 use crate::world::{enrolment, joining};
 
-const HOSTS: [&str; 4] = ["crm.test", "hr.test", "db.k8s.test", crate::leads::HOST];
+pub const HOSTS: [&str; 4] = ["crm.test", "hr.test", "db.k8s.test", crate::leads::HOST];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Property {
@@ -33,6 +33,7 @@ pub enum Property {
     ReportsAgree,
     CredentialsAreListed,
     RecordsReplay,
+    EffectsAreReported,
 }
 
 impl Property {
@@ -40,7 +41,11 @@ impl Property {
     pub fn holds_in_released_rules(self) -> bool {
         matches!(
             self,
-            Self::SessionsAreJudgedAgain | Self::ReportsAgree | Self::CredentialsAreListed | Self::RecordsReplay
+            Self::SessionsAreJudgedAgain
+                | Self::ReportsAgree
+                | Self::CredentialsAreListed
+                | Self::RecordsReplay
+                | Self::EffectsAreReported
         )
     }
 }
@@ -82,6 +87,9 @@ impl Checks {
         let sessions = self.decisions(state, &segments, model);
         self.judged_again(state, &segments, &changes.events, sessions);
         self.replay(before, state, &changes.events);
+        self.found.extend(
+            crate::effects::violation(before, state, &self.policies).map(|it| (Property::EffectsAreReported, it)),
+        );
         std::mem::take(&mut self.found)
     }
 
@@ -261,7 +269,7 @@ impl Checks {
 }
 
 /// Everybody who could open a session: the credential's ID, the principal, the circumstances, and the credential's end.
-fn callers(state: &State) -> Vec<(Id, Principal, Context, u64)> {
+pub fn callers(state: &State) -> Vec<(Id, Principal, Context, u64)> {
     let now_ms = state.time_ms();
     let usual = || Context { now_ms, ..Context::default() };
     let of_user = |user: Id, login: Option<rows::Login>| {

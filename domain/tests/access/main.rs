@@ -7,6 +7,7 @@
 mod cases;
 mod checks;
 mod commands;
+mod effects;
 mod leads;
 mod lifecycle;
 mod model;

@@ -5,6 +5,7 @@ mod app;
 mod bad_input;
 mod commands;
 mod denies;
+mod effects;
 mod nouns;
 mod records;
 mod reference;

@@ -29,7 +29,11 @@ const ENTERPRISE: &str = "urn:ietf:params:scim:schemas:extension:enterprise:2.0:
 
 /// A digest of a user's display name and attributes, so that stored users take little memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Profile([u8; 32]);
+pub(crate) struct Profile {
+    digest: [u8; 32],
+    /// A bit for each of [`PATHS`] that has a value.
+    present: u32,
+}
 
 impl Profile {
     pub fn of_listed(user: &User) -> Self {
@@ -53,13 +57,20 @@ impl Profile {
             bytes.extend_from_slice(text.as_bytes());
         };
         push(display_name);
-        for &path in PATHS {
+        let mut present = 0;
+        for (bit, &path) in PATHS.iter().enumerate() {
             for value in values(path) {
+                present |= 1 << bit;
                 push(path);
                 push(value);
             }
         }
-        Self(sha256(&[&bytes]))
+        Self { digest: sha256(&[&bytes]), present }
+    }
+
+    /// The attributes that have a value.
+    pub fn paths(self) -> impl Iterator<Item = &'static str> {
+        PATHS.iter().enumerate().filter(move |(bit, _)| self.present & (1 << bit) != 0).map(|(_, path)| *path)
     }
 }
 

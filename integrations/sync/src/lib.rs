@@ -10,6 +10,7 @@
 mod apply;
 mod attributes;
 pub mod config;
+mod effects;
 pub mod google;
 pub mod ldap;
 pub mod listing;
@@ -42,6 +43,14 @@ pub enum Error {
     /// There is nobody to synchronise.
     #[error("the source lists no users; check the filters and the account's permissions")]
     NoUsers,
+    /// The other changes were made.
+    #[error("cannot read the members of group `{group}`, which therefore keeps them: {why}")]
+    Unreadable {
+        /// Name of the first such group.
+        group: String,
+        /// The source's error.
+        why: String,
+    },
     /// The cluster rejected some changes, and accepted the others.
     #[error("the cluster rejected {count} of the changes, which the next run retries: {first}")]
     Rejected {

@@ -65,4 +65,6 @@ pub struct Group {
     pub groups: Vec<u32>,
     /// A member that does not exist, which may be the old name of a renamed user or group.
     pub missing_member: Option<String>,
+    /// Why its members are unknown. The run goes on without changing them, and then fails.
+    pub unreadable: Option<String>,
 }

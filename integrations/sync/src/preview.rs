@@ -11,13 +11,13 @@ use serde_json::{Value, json};
 
 use crate::config::Config;
 use crate::listing::Listing;
-use crate::plan::guard::{self, Hold};
-use crate::plan::{Plan, Removals, Step};
+use crate::plan::guard::{self, Held};
+use crate::plan::{Plan, Step, Withheld};
 use crate::scim::Client;
 use crate::stored::Stored;
-use crate::{Error, attributes};
+use crate::{Error, attributes, effects};
 
-/// Most users whose access is evaluated. Each costs a broker two decisions for every application.
+/// Most users whose access is evaluated.
 const EVALUATED_USERS_MAX: usize = 2_000;
 
 /// What a run would do, including the changes that need confirmation.
@@ -52,13 +52,13 @@ pub async fn dry_run(config: &Config) -> Result<DryRun, Error> {
     config.source.list(&mut listing).await?;
 
     let scope = config.source.scope();
-    let mut plan = Plan::new(&stored, &listing, Removals::Apply);
-    let hold = Hold::of(&plan, &listing, &scope, &state.scope);
+    let mut plan = Plan::new(&stored, &listing, &Withheld::default());
+    let hold = Held::of(&plan, &listing, &scope, &state.scope, &effects::ask(&client, &plan).await);
     if hold.is_none() && plan.listed_users() == 0 {
         return Err(Error::NoUsers);
     }
-    let missing_members = hold.as_ref().map(|hold| hold.warnings(&plan)).unwrap_or_default();
-    plan.warnings.extend(missing_members);
+    plan.warnings.extend(hold.iter().flat_map(Held::warnings));
+    plan.warnings.extend(crate::run::unreadable(&listing).map(|error| error.to_string()));
     let mut affected = affected_users(&plan);
     if affected.len() > EVALUATED_USERS_MAX {
         plan.warnings
@@ -86,7 +86,7 @@ pub async fn dry_run(config: &Config) -> Result<DryRun, Error> {
         users: plan.listed_users(),
         groups: plan.listed_groups(),
         changes,
-        held: hold.filter(|_| digest != state.confirmed).map(|hold| printable::line(&hold.to_string())),
+        held: hold.filter(|_| digest != state.confirmed).map(|hold| printable::line(&hold.message())),
         plan: digest,
         access,
         warnings: listing.warnings.iter().chain(&plan.warnings).map(|warning| printable::line(warning)).collect(),
@@ -120,6 +120,7 @@ fn preview(plan: &Plan<'_>, indices: &[usize]) -> SyncPreview {
             active: stays_active || plan.needs(Step::Enable, at),
             groups: Vec::new(),
             attributes: user.listed.map_or(Value::Null, |listed| attributes::resource(listed, user.name())),
+            withdrawn: Vec::new(),
         }
     });
     let mut users: Vec<_> = users.collect();

@@ -12,11 +12,11 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::apply::{Leavers, Progress, apply, disable_listed};
 use crate::config::{Config, Source};
 use crate::listing::Listing;
-use crate::plan::guard::{self, Hold};
-use crate::plan::{Plan, Removals};
+use crate::plan::guard::{self, Held};
+use crate::plan::{Plan, Withheld};
 use crate::scim::Client;
 use crate::stored::{self, Stored};
-use crate::{Error, google, ldap};
+use crate::{Error, effects, google, ldap};
 
 /// Sources limit each request; this ends a listing that never runs out of pages.
 pub(crate) const LIST_TIMEOUT: Duration = Duration::from_secs(30 * 60);
@@ -85,31 +85,43 @@ async fn synchronise(
     completion.and(disabling)?;
 
     let scope = config.source.scope();
-    let mut plan = Plan::new(&stored, &listing, Removals::Apply);
+    let mut plan = Plan::new(&stored, &listing, &Withheld::default());
     run.users = plan.listed_users();
     run.groups = plan.listed_groups();
     run.warnings.append(&mut plan.warnings);
-    if let Some(hold) = Hold::of(&plan, &listing, &scope, &state.scope) {
+    let effects = effects::ask(client, &plan).await;
+    if let Some(hold) = Held::of(&plan, &listing, &scope, &state.scope, &effects) {
         run.plan = guard::digest(&plan, &scope, Some(&hold));
         if run.plan != state.confirmed {
             run.outcome = SyncOutcome::Held;
-            run.message = hold.to_string();
-            run.warnings.splice(..0, hold.warnings(&plan));
+            run.message = hold.message();
+            run.warnings.splice(..0, hold.warnings());
             run.pending = hold.pending(&plan).take(LINES_MAX).collect();
             run.pending_count = hold.pending(&plan).count() as u64;
-            let Some(removals) = hold.proceeds_with() else {
+            let Some(withheld) = hold.proceeds_without() else {
                 run.message.push_str(" (all changes wait, except for disabled accounts)");
                 return Ok(());
             };
-            plan = Plan::new(&stored, &listing, removals);
+            plan = Plan::new(&stored, &listing, withheld);
         }
     } else if run.users == 0 {
         return Err(Error::NoUsers);
     }
     tokio::select! {
-        result = apply(client, plan, &leavers, progress) => Ok(result?),
+        result = apply(client, plan, &leavers, progress) => result?,
         never = keep_disabling(client, config, &leavers) => match never {},
     }
+    match unreadable(&listing) {
+        // A held run stays held, so that it can be confirmed.
+        Some(error) if run.outcome == SyncOutcome::Held => run.warnings.insert(0, error.to_string()),
+        Some(error) => return Err(error),
+        None => {}
+    }
+    Ok(())
+}
+
+pub(crate) fn unreadable(listing: &Listing) -> Option<Error> {
+    listing.groups.iter().find_map(|it| Some(Error::Unreadable { why: it.unreadable.clone()?, group: it.name.clone() }))
 }
 
 /// Disables leavers every interval, so that they need not wait for slow groups or a large import.

@@ -121,6 +121,9 @@ pub struct ApplyAnswer {
     #[serde(default)]
     #[schema(required = true)]
     pub tests: Tests,
+    /// Who gains and who loses access; see the parameter `effects`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub access: Option<crate::effects::AccessEffects>,
     /// In a dry run: number of open sessions on the responding broker that the change would end.
     #[serde(default)]
     #[schema(required = true)]

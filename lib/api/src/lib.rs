@@ -23,6 +23,7 @@ pub mod channels;
 pub mod cluster;
 pub mod config;
 pub mod csv;
+pub mod effects;
 pub mod end_dates;
 pub mod enrolment;
 pub mod events;

@@ -252,6 +252,9 @@ pub struct Invited {
 /// A change of a user's groups.
 #[derive(Clone, Serialize, Deserialize, ToSchema)]
 pub struct Regrouped {
+    /// Who gains and who loses access.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub access: Option<crate::effects::AccessEffects>,
     /// Side effects and next steps, such as a group that was created.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,

@@ -141,6 +141,9 @@ pub struct PreviewUser {
     pub groups: Vec<PreviewGroup>,
     /// The SCIM resource; null leaves the other attributes as they are.
     pub attributes: serde_json::Value,
+    /// Names of attributes that the user no longer has.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub withdrawn: Vec<String>,
 }
 
 /// A group after a run.

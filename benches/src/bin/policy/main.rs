@@ -1,6 +1,7 @@
 //! Measures decisions in an organisation with a million users, and compares them with plain Cedar over the whole policy
 //! set. Both must reach the same verdicts.
 
+mod effects;
 mod roles;
 mod select;
 mod simulate;
@@ -54,19 +55,27 @@ struct Args {
     /// Instead, measure only the selection of paths
     #[arg(long)]
     select: bool,
+    /// Instead, measure only the comparison of states
+    #[arg(long)]
+    effects: bool,
 }
 
 fn main() -> anyhow::Result<()> {
-    let Args { roles, select } = clap::Parser::parse();
+    let Args { roles, select, effects } = clap::Parser::parse();
     println!("machine: {}; selvedge {}", machine::description(), env!("CARGO_PKG_VERSION"));
     if let Some(dir) = roles {
         return roles::measure(&dir);
+    }
+    if effects {
+        println!("RESULT policy {}", effects::measure()?);
+        return Ok(());
     }
     let select_slope = select::slope()?;
     if select {
         println!("RESULT policy select_slope={select_slope:.2}");
         return Ok(());
     }
+    let effects = effects::measure()?;
     let few = Organisation::new(POLICIES_FEW)?.cold(REQUESTS / 10)?;
     let organisation = Organisation::new(POLICIES)?;
     let cold = organisation.cold(REQUESTS)?;
@@ -83,7 +92,7 @@ fn main() -> anyhow::Result<()> {
     );
     println!(
         "RESULT policy cold_p99_us={:.1} warm_p99_us={:.1} slope_10_to_10000={slope:.2} speedup_whole_set={:.0} \
-         simulate_s={broad_s:.1} select_slope={select_slope:.2}",
+         simulate_s={broad_s:.1} select_slope={select_slope:.2} {effects}",
         p99(&cold),
         p99(&warm),
         median(&whole_set) / median(&cold),

@@ -77,13 +77,47 @@ async fn a_review_names_the_permitted_networks_that_may_lead_to_the_same_server(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn deleting_a_denied_group_warns_and_records_its_members() {
+async fn deleting_a_denied_group_says_who_gains_and_records_its_members() {
     let server = Server::new().await;
     post(&server, "users/add", json!({ "user_name": "ann", "groups": ["temps"] }), 201).await;
     let deny = json!({ "Policy": { "name": "no", "deny": { "groups": ["temps"] } } });
-    post(&server, "apply", json!({ "objects": [deny] }), 200).await;
-    let answer = post(&server, "apply", json!({ "deletes": [{ "kind": "Group", "name": "temps" }] }), 200).await;
-    assert!(answer["warnings"].to_string().contains("`no` no longer denies its members"), "{answer}");
+    let objects = json!([
+        deny,
+        { "Region": { "name": "eu", "latitude": 0, "longitude": 0 } },
+        { "ConnectorGroup": { "name": "dc", "region": "eu" } },
+        { "Segment": { "name": "ledger", "hosts": ["ledger.internal"], "tcp": ["443"], "connector_groups": ["dc"] } },
+        { "Policy": { "name": "all", "cedar": "permit(principal, action, resource);" } },
+    ]);
+    assert!(post(&server, "apply", json!({ "objects": objects }), 200).await["access"].is_null());
+    let deletion = json!({ "deletes": [{ "kind": "Group", "name": "temps" }] });
+    let answer = post(&server, "apply?effects=true", deletion, 200).await;
+    let gain = &answer["access"]["changes"][0];
+    assert!(
+        gain["direction"] == "gain" && gain["name"] == "ledger" && gain["principals"][0]["name"] == "ann",
+        "{answer}"
+    );
+    assert_eq!([&gain["cause"]["denies"], &gain["cause"]["groups"]], [&json!(["no"]), &json!(["temps"])]);
     let record = get(&server, "audit/search?user=ann").await["records"][0]["record"].take();
     assert_eq!(record["changes"][1]["old"]["group"], "temps", "{record}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removal_means_the_namesake_who_is_a_member() {
+    let server = Server::new().await;
+    post(&server, "users/add", json!({ "user_name": "ann" }), 201).await;
+    let token = server.directory("corp").await;
+    server.call("POST", "/scim/v2/Users", &token, json!({ "userName": "ann" })).await.expect(201);
+    let regroup = async |user: &str, field: &str, status| {
+        post(&server, "users/groups", json!({ "user": user, field: ["finance"] }), status).await
+    };
+    let members = async || {
+        get(&server, "objects?kind=Group").await["objects"][0]["Group"]["users"].as_array().map_or(0, Vec::len)
+    };
+    regroup("corp/ann", "add", 200).await;
+    assert_eq!(members().await, 1);
+    regroup("ann", "remove", 200).await;
+    assert_eq!(members().await, 0);
+    regroup("corp/ann", "add", 200).await;
+    regroup("local/ann", "add", 200).await;
+    assert!(regroup("ann", "remove", 409).await.to_string().contains("directory/ann"));
 }

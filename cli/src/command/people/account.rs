@@ -135,6 +135,7 @@ pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<Exi
             let answer: Verbatim<Regrouped> =
                 crate::command::client(global)?.change(Method::POST, "/api/v1/users/groups", &body, which.wait).await?;
             say_notes(&answer.notes);
+            crate::command::policy::effects::report(answer.access.as_ref());
             crate::command::changed(&answer.map(|answer| answer.changed), "groups changed")
         }
         Command::Rename { which, new_name, display_name } => {

@@ -12,7 +12,7 @@ use selvedge_domain::document::diff;
 use selvedge_domain::spec::{Key, Kind, Object, Protocol};
 use serde_json::json;
 
-use super::bulk;
+use super::{bulk, effects};
 use crate::api::{Client, Error, Wait};
 use crate::args::{Files, Global};
 use crate::command::warn;
@@ -94,6 +94,9 @@ pub struct Diff {
     /// Include what `apply --prune` would delete
     #[arg(long)]
     prune: bool,
+    /// Exit with 1 only if anybody may gain access or a role, instead of on any change
+    #[arg(long)]
+    fail_on_gain: bool,
 }
 
 /// Delete a configuration object.
@@ -194,7 +197,7 @@ pub(crate) async fn apply(args: Apply, global: &Global) -> anyhow::Result<ExitCo
         reason: args.reason,
         managed_by: args.managed_by,
     };
-    let answer = client.change(Method::POST, "/api/v1/apply", &body, args.wait).await;
+    let answer = client.change_with(Method::POST, "/api/v1/apply", &[effects::query()], &body, args.wait).await;
     let answer = answer.map_err(|error| explained(error, &contents))?;
     let exit = tell(answer, args.dry_run)?;
     match body.managed_by.as_deref().filter(|_| !args.dry_run && !output::is_json()) {
@@ -233,7 +236,7 @@ async fn apply_parts(client: &Client, contents: &Contents, args: &Apply) -> anyh
             managed_by: args.managed_by.clone(),
             ..part.request(args.dry_run)
         };
-        let answer = client.change(Method::POST, "/api/v1/apply", &body, args.wait).await;
+        let answer = client.change_with(Method::POST, "/api/v1/apply", &[effects::query()], &body, args.wait).await;
         let answer = answer.map_err(|error| explained(error, contents))?;
         exit = tell(answer, args.dry_run)?;
     }
@@ -261,6 +264,10 @@ pub(crate) fn tell(answer: Verbatim<ApplyAnswer>, dry_run: bool) -> anyhow::Resu
         }
         if answer.changed.is_empty() {
             output::line("no changes")?;
+        } else if dry_run {
+            answer.access.iter().try_for_each(effects::preview)?;
+        } else {
+            effects::report(answer.access.as_ref());
         }
     }
     if dry_run {
@@ -405,8 +412,7 @@ pub(crate) async fn diff(args: Diff, global: &Global) -> anyhow::Result<ExitCode
     let objects = &contents.objects;
     let client = crate::command::client(global)?;
     let before = all(&client, &[]).await?;
-    // The broker does the comparison, because it knows which texts mean the same. With the expected revision it fails
-    // if the state changed after it was read above.
+    // The broker does the comparison, because it knows which texts mean the same.
     let mut body =
         ApplyRequest { objects: objects.clone(), dry_run: true, prune: args.prune, ..ApplyRequest::default() };
     if !bulk::fits(objects)? {
@@ -415,7 +421,6 @@ pub(crate) async fn diff(args: Diff, global: &Global) -> anyhow::Result<ExitCode
         anyhow::ensure!(parts.len() == 1, "{}: `diff` is limited to one transaction", bulk::SEVERAL);
         body = parts[0].request(true);
     }
-    body.expect_revision = Some(before.revision);
     let mut answer: Verbatim<ApplyAnswer> =
         match client.change(Method::POST, "/api/v1/apply", &body, Wait::Committed).await {
             Ok(answer) => answer,
@@ -441,21 +446,25 @@ pub(crate) async fn diff(args: Diff, global: &Global) -> anyhow::Result<ExitCode
         // Omitting the field changes nothing.
         old.iter_mut().for_each(|object| object.set_disabled(None));
         show(&old, objects, &changes)?;
+        answer.access.iter().filter(|_| !changes.is_empty()).try_for_each(effects::preview)?;
         if ended > 0 {
             let sessions = if ended == 1 { "session" } else { "sessions" };
             warn(format_args!("this would end {ended} open {sessions}: `selvedge session list` shows them"));
         }
     }
-    Ok(if changes.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(NO) })
+    let fails = match args.fail_on_gain {
+        true => answer.access.as_ref().context("`--fail-on-gain` needs brokers of version 0.5.0 or later")?.may_gain(),
+        false => !changes.is_empty(),
+    };
+    Ok(if fails { ExitCode::from(NO) } else { ExitCode::SUCCESS })
 }
 
 /// Asks every broker how many of its sessions a change would end.
 async fn ended_by(client: &Client, body: &ApplyRequest) -> anyhow::Result<usize> {
-    let (mut ended, mut body) = (0, body.clone());
-    // A broker may be behind by some changes.
-    body.expect_revision = None;
+    let mut ended = 0;
+    let query = [("effects", false.to_string())];
     for broker in client.brokers().await? {
-        match broker.change::<ApplyAnswer>(Method::POST, "/api/v1/apply", &body, Wait::Committed).await {
+        match broker.change_with::<ApplyAnswer>(Method::POST, "/api/v1/apply", &query, body, Wait::Committed).await {
             Ok(answer) => ended += answer.ends_sessions,
             Err(error) => warn(format_args!("cannot count the sessions of a broker: {error}")),
         }

@@ -4,6 +4,7 @@ pub mod app;
 pub mod apply;
 pub mod bulk;
 pub mod discover;
+pub(crate) mod effects;
 pub mod explain;
 pub mod import;
 pub mod lifecycle;

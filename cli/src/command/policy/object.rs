@@ -32,7 +32,10 @@ pub struct Change {
 impl Change {
     pub async fn apply(self, client: &Client, request: ApplyRequest) -> anyhow::Result<ExitCode> {
         let body = ApplyRequest { reason: self.reason, dry_run: self.dry_run, ..request };
-        tell(client.change(Method::POST, "/api/v1/apply", &body, self.wait).await?, self.dry_run)
+        tell(
+            client.change_with(Method::POST, "/api/v1/apply", &[super::effects::query()], &body, self.wait).await?,
+            self.dry_run,
+        )
     }
 }
 

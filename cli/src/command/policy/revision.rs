@@ -103,7 +103,8 @@ pub(crate) async fn run(command: Revision, global: &Global) -> anyhow::Result<Ex
                     object.set_disabled(Some(false));
                 }
                 body.reason = reason.clone().unwrap_or_else(|| format!("rollback to revision {to}"));
-                let query = [("restores", to.to_string()), ("drop_tests", drop_tests.to_string())];
+                let query =
+                    [("restores", to.to_string()), ("drop_tests", drop_tests.to_string()), super::effects::query()];
                 let answer: Verbatim<ApplyAnswer> =
                     client.change_with(Method::POST, "/api/v1/apply", &query, &body, wait).await?;
                 revision = answer.revision;

@@ -94,7 +94,7 @@ fn highest(roles: impl IntoIterator<Item = AdminRole>) -> AdminRole {
     RANKS.into_iter().find(|rank| roles.contains(rank)).unwrap_or_default()
 }
 
-/// Keeps the bar of a user whom the directory deletes.
+/// Keeps the bar of a user whom the directory deletes or renames.
 pub(crate) fn keep(draft: &mut Draft, user: &User) {
     // An administrator who deletes a user could also remove the date.
     let expires_ms = if draft.actor.kind == ActorKind::Directory { user.expires_ms } else { 0 };

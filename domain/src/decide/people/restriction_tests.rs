@@ -321,3 +321,28 @@ fn a_rollback_does_not_give_a_groups_permit_to_another_directory() {
     company.apply(&permit.replace("sales", "partner/sales"));
     assert!(company.allows(stranger, "a.internal"));
 }
+
+#[test]
+fn whoever_gets_the_name_of_a_user_who_was_moved_aside_gets_their_restrictions() {
+    use crate::command::{Disable, Disabled, ReplaceUser, UserFields};
+    use crate::testing::{Replica, apply, objects, user};
+
+    for (version, passes_on) in [(4, false), (5, true)] {
+        let mut replica = Replica::of_version(version);
+        let rename = |replica: &mut Replica, id, name: &str| {
+            let fields = UserFields { external_id: "old".into(), ..user(name) };
+            replica.done(replica.directory(), crate::Body::ReplaceUser(ReplaceUser { id, version: None, fields }));
+        };
+        let old = replica.user("ann");
+        replica.done(replica.owner(), apply(objects("{kind: Group, name: denied, users: [ann]}")));
+        rename(&mut replica, old, "ann.lee");
+        let disable = Disable { subject: Some(Disabled::User(old)), disabled: true };
+        replica.done(replica.owner(), crate::Body::Disable(disable));
+        rename(&mut replica, old, "ann.lee (former)");
+        let new = replica.user("ann.lee");
+        let new: crate::rows::User = replica.state.by_id(new).unwrap();
+        assert_eq!(new.disabled, passes_on);
+        assert_eq!(replica.state.lists_of_namesakes(&new, &[]).len(), usize::from(passes_on));
+        assert!(new.groups.is_empty(), "a list admits no namesake");
+    }
+}

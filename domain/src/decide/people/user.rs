@@ -1,7 +1,8 @@
 //! Users, as pushed by directories.
 
 use super::{account, bar, claims, user_list};
-use crate::command::{Rejected, RejectedCode, ReplaceUser, UserFields};
+use crate::Feature;
+use crate::command::{ActorKind, Rejected, RejectedCode, ReplaceUser, UserFields};
 use crate::decide::policy::{approval, reference};
 use crate::decide::{Draft, check_version, invalid, not_found};
 use crate::event::{Deleted, Event};
@@ -87,6 +88,10 @@ pub(crate) fn update(
         user.generation += 1;
     }
     let is_renamed = user.user_name != fields.user_name;
+    // A sync moves a leaver aside when an account is recreated, where other directories delete the user.
+    if is_renamed && draft.actor.kind == ActorKind::Directory && draft.state.supports(Feature::NameHandover) {
+        keep_restrictions(draft, &user);
+    }
     let mut changed = releases || user.active != fields.active;
     user.active = fields.active;
     for (is, should) in [
@@ -132,11 +137,16 @@ pub(crate) fn delete(draft: &mut Draft, id: Id, version: Option<u64>) -> Result<
 }
 
 pub(crate) fn remove(draft: &mut Draft, user: User) {
-    bar::keep(draft, &user);
-    user_list::deleted(draft, &user);
+    keep_restrictions(draft, &user);
     let (id, name) = (user.id(), user.user_name);
     draft.emit(Event::Deleted(Deleted { table: Table::User as u32, id: Some(id), name: name.clone() }));
     reference::deleted(draft, "User", id, user.directory, &name);
+}
+
+/// Before a user gives up their name.
+fn keep_restrictions(draft: &mut Draft, user: &User) {
+    bar::keep(draft, user);
+    user_list::remember_name(draft, user);
 }
 
 fn owned(draft: &Draft, directory: Id, id: Id) -> Result<User, Rejected> {

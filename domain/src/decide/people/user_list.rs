@@ -129,8 +129,8 @@ fn update_members(draft: &mut Draft, group: &Group) {
     }
 }
 
-/// Before a user is deleted: the lists remember the directory and the last name, by which a namesake is recognised.
-pub(crate) fn deleted(draft: &mut Draft, user: &User) {
+/// Before a user gives up their name: the lists remember the directory and the last name, by which a namesake is recognised.
+pub(crate) fn remember_name(draft: &mut Draft, user: &User) {
     if !draft.is_cautious() || draft.state.count_of::<Group>(Id::default()) == 0 {
         return;
     }
@@ -148,7 +148,7 @@ pub(crate) fn deleted(draft: &mut Draft, user: &User) {
 }
 
 impl State {
-    /// The lists that had a deleted user with this user's name. `own` are the groups that the user is in.
+    /// The lists that have a deleted or renamed user with this user's name. `own` are the groups that the user is in.
     pub(crate) fn lists_of_namesakes(&self, user: &User, own: &[Id]) -> Vec<Id> {
         if self.count_of::<Group>(Id::default()) == 0 {
             return Vec::new();
@@ -157,7 +157,11 @@ impl State {
         let is_namesake = |listed: &Reference| {
             listed.directory.is_none_or(|directory| Some(directory) == user.directory)
                 && names.iter().any(|name| IndexKey::name(name) == IndexKey::name(listed.awaited()))
-                && listed.id.is_some_and(|id| self.stored(Table::User, &id.key()).is_none())
+                && listed.id.is_some_and(|id| {
+                    let has_given_it_up =
+                        listed.directory.is_some() && id != user.id() && self.supports(Feature::NameHandover);
+                    has_given_it_up || self.stored(Table::User, &id.key()).is_none()
+                })
         };
         let lists = names
             .iter()

@@ -125,6 +125,33 @@ fn openldap_changes_lift_no_deny() {
 
 #[test]
 #[ignore = "interop"]
+fn openldap_groups_and_attributes_that_vanish_lift_no_deny() {
+    const NAME: &str = "sync::ldap::openldap_groups_and_attributes_that_vanish_lift_no_deny";
+    let Some(office) = Office::start(NAME, "slapd") else { return };
+    let deployment = &office.deployment;
+    deployment.apply_segments(&[("ledger", "ledger.internal", 443)]);
+    deployment.apply_lines(
+        "{kind: Policy, name: all, cedar: 'permit(principal, action, resource);'}
+         {kind: Policy, name: no-sales, deny: {groups: [sales]}}
+         {kind: Policy, name: no-temps, deny: {when: {attributes: {title: [temp]}}}}",
+    );
+    office.change("replace cn=cat,ou=staff title temp");
+    office.sync(SETTINGS, APPLIED);
+    office.assert_refused(
+        &format!("{SETTINGS}attributes.title = 'titel'"),
+        HELD,
+        "attribute `title` is no longer listed",
+    );
+
+    office.change("move cn=sales,ou=staff cn=sales ou=other");
+    office.assert_refused(SETTINGS, HELD, "group `sales` is no longer listed");
+    deployment.ok(&["policy", "delete", "no-sales"]);
+    office.sync(SETTINGS, APPLIED);
+    assert_eq!(office.member_count("sales"), 0);
+}
+
+#[test]
+#[ignore = "interop"]
 fn a_standby_takes_over_from_an_instance_that_fails() {
     const NAME: &str = "sync::ldap::a_standby_takes_over_from_an_instance_that_fails";
     let Some(mut office) = Office::start(NAME, "slapd") else { return };

@@ -58,6 +58,7 @@ enum Member {
 struct Members {
     users: Vec<u32>,
     group_ids: Vec<String>,
+    unreadable: Option<String>,
 }
 
 pub(super) async fn list(api: &Api, settings: &Settings, users: &Index, listing: &mut Listing) -> Result<(), Error> {
@@ -118,6 +119,9 @@ async fn members(api: &Api, users: &Index, group_id: &str) -> Result<Option<Memb
     let pages = api.pages(&["groups", group_id], "members", "id,type", &[("maxResults", "200")]);
     let listed = match api.all::<Member>(pages).await {
         Err(Error::Refused { status: 404, .. }) => return Ok(None),
+        Err(error @ Error::Refused { status: 403, .. }) => {
+            return Ok(Some(Members { unreadable: Some(error.to_string()), ..Members::default() }));
+        }
         listed => listed?,
     };
     let mut members = Members::default();
@@ -147,6 +151,7 @@ fn fill(listing: &mut Listing, settings: &Settings, addresses: &Addresses, read:
             users: members.users,
             groups,
             missing_member: None,
+            unreadable: members.unreadable,
         });
     }
     for pattern in &settings.groups {

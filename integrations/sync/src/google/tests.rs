@@ -181,3 +181,12 @@ async fn suspensions_are_announced_before_groups_are_read() {
     list_with_backoff(&google.settings(""), &mut listing, BACKOFF).await.unwrap_err();
     assert!(receiver.try_recv().unwrap().contains("bob"));
 }
+
+#[tokio::test]
+async fn a_forbidden_group_leaves_the_rest_of_the_listing_complete() {
+    let google = workspace().await;
+    google.intercept(|page, _| (page == "groups/ops/members@0").then(|| error(403, "forbidden")));
+    let listing = complete(&google.settings("")).await;
+    let unreadable = listing.groups.iter().filter(|group| group.unreadable.is_some());
+    assert_eq!(Vec::from_iter(unreadable.map(|group| &group.name)), ["ops@a.test"]);
+}

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Removals;
+use super::Withheld;
 use super::names::{self, Claim, Naming};
 use super::users::UserPlan;
 use crate::listing::{Group, Listing};
@@ -20,6 +20,8 @@ pub(crate) struct GroupPlan<'a> {
     pub is_denied: bool,
     /// A direct or indirect member that does not exist in the source.
     pub missing_member: Option<&'a str>,
+    /// True if its members, or those of a nested group, could not be read.
+    pub is_incomplete: bool,
 }
 
 impl GroupPlan<'_> {
@@ -34,17 +36,13 @@ impl GroupPlan<'_> {
     }
 
     /// Returns true if its removals are withheld.
-    pub fn keeps_members(&self, removals: Removals) -> bool {
-        match removals {
-            Removals::Apply => false,
-            Removals::KeepDenies => self.is_denied && self.missing_member.is_some(),
-            Removals::UsersOnly | Removals::Withhold => true,
-        }
+    pub fn keeps_members(&self, withheld: &Withheld) -> bool {
+        withheld.removals || self.stored.is_some_and(|it| withheld.groups.contains(&it.revision.id))
     }
 
     /// Returns true if another group may take its name.
-    fn yields(&self, removals: Removals) -> bool {
-        self.is_absent() && (!self.keeps_members(removals) || self.remove.is_empty())
+    fn yields(&self, withheld: &Withheld) -> bool {
+        self.is_absent() && (!self.keeps_members(withheld) || self.remove.is_empty())
     }
 
     pub fn is_absent(&self) -> bool {
@@ -57,7 +55,7 @@ pub(super) fn plan<'a>(
     stored: &'a Stored,
     listing: &'a Listing,
     users: &[UserPlan<'_>],
-    removals: Removals,
+    withheld: &Withheld,
     warnings: &mut Vec<String>,
 ) -> Vec<GroupPlan<'a>> {
     let selected = listing.groups.iter().filter(|group| group.selected && !group.id.is_empty());
@@ -77,21 +75,24 @@ pub(super) fn plan<'a>(
             let wanted = nesting.members(&entries);
             group.missing_member = entries.iter().find_map(|entry| entry.missing_member.as_deref());
             group.add = wanted.iter().copied().filter(|user| group.members().binary_search(user).is_err()).collect();
+            group.is_incomplete = entries.iter().any(|entry| entry.unreadable.is_some());
             // Absent users keep their groups, and with them any deny.
-            let has_left = |user: &usize| users[*user].listed.is_some() && wanted.binary_search(user).is_err();
+            let has_left = |user: &usize| {
+                !group.is_incomplete && users[*user].listed.is_some() && wanted.binary_search(user).is_err()
+            };
             group.remove = group.members().iter().copied().filter(has_left).collect();
         } else if group.is_absent() {
             let is_synchronised = |user: &usize| users[*user].listed.is_some() || users[*user].is_absent();
             group.remove = group.members().iter().copied().filter(is_synchronised).collect();
         }
     }
-    assign_names(&mut groups, removals, warnings);
+    assign_names(&mut groups, withheld, warnings);
     groups
 }
 
-fn assign_names(groups: &mut [GroupPlan<'_>], removals: Removals, warnings: &mut Vec<String>) {
+fn assign_names(groups: &mut [GroupPlan<'_>], withheld: &Withheld, warnings: &mut Vec<String>) {
     let mut uses: BTreeMap<String, usize> = BTreeMap::new();
-    for group in groups.iter().filter(|group| !group.yields(removals)) {
+    for group in groups.iter().filter(|group| !group.yields(withheld)) {
         if let Some(name) = group.listed.map(|it| &it.name).or(group.stored.map(|it| &it.name)) {
             *uses.entry(names::composed(name).to_lowercase()).or_default() += 1;
         }
@@ -109,7 +110,7 @@ fn assign_names(groups: &mut [GroupPlan<'_>], removals: Removals, warnings: &mut
                 unique
             })
         });
-        Claim { current, wanted, yields: group.yields(removals), id: group.stored.map(|group| group.revision.id) }
+        Claim { current, wanted, yields: group.yields(withheld), id: group.stored.map(|group| group.revision.id) }
     });
     let namings = names::assign(&claims.collect::<Vec<_>>());
     for (group, naming) in groups.iter_mut().zip(namings) {

@@ -1,14 +1,10 @@
-//! Holds plans that look like a mistake until an administrator confirms them.
+//! Holds the changes that look like a mistake until an administrator confirms them.
 
 use selvedge_types::sha256;
 
-use super::{Plan, Removals, Step};
+use super::doubts::{Doubts, Effect, Effects, is_mass_removal};
+use super::{Plan, Step, Withheld};
 use crate::listing::Listing;
-
-/// This many removals are never a mass removal.
-const REMOVALS_MAX: usize = 5;
-/// Nor is the removal of this share of the users or of a group.
-const REMOVALS_PERCENT_MAX: usize = 10;
 
 /// Why a plan needs confirmation.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -28,98 +24,140 @@ pub(crate) enum Hold {
          exist; if that is a member's old name, correct it in the source"
     )]
     MissingMember { group: String, member: String },
+    #[error("group `{0}` is no longer listed, and its members may gain access without it")]
+    VanishedGroup(String),
+    #[error("the attribute `{0}` is no longer listed, and users may gain access without it; check its mapping")]
+    VanishedAttribute(&'static str),
 }
 
-impl Hold {
-    /// Checks a plan that includes its removals. `accepted` is the scope of the last applied run, or empty.
-    pub fn of(plan: &Plan<'_>, listing: &Listing, scope: &str, accepted: &str) -> Option<Self> {
-        if !accepted.is_empty() && accepted != scope {
-            return Some(Self::Scope);
+/// What waits for confirmation, and why.
+#[derive(Debug)]
+pub(crate) struct Held {
+    /// The main reason comes first.
+    pub reasons: Vec<Hold>,
+    withheld: Withheld,
+}
+
+impl Held {
+    /// Checks a plan that withholds nothing. `accepted` is the scope of the last applied run, or empty.
+    pub fn of(plan: &Plan<'_>, listing: &Listing, scope: &str, accepted: &str, effects: &Effects) -> Option<Self> {
+        let mut held = Self {
+            reasons: Vec::from_iter(of_whole_run(plan, listing, scope, accepted)),
+            withheld: Withheld::default(),
+        };
+        held.withheld.removals = !held.reasons.is_empty();
+        let doubts = Doubts::of(plan);
+        for (at, group) in plan.groups.iter().enumerate().filter(|(_, group)| !group.remove.is_empty()) {
+            let effects = || group.remove.iter().map(|user| (&plan.users[*user], effects.get(user)));
+            let name = group.name().to_owned();
+            // A loss may hide a gain, if it is held and this is not. A disabled user may be enabled again.
+            let may_lift_deny = || {
+                effects().any(|(_, it)| it == Some(&Effect::Gain) || (group.is_denied && it != Some(&Effect::Nothing)))
+            };
+            let has_effect = || effects().any(|(user, it)| user.is_guarded() && it != Some(&Effect::Nothing));
+            let reason = if doubts.vanished.contains(&at) && may_lift_deny() {
+                held.withheld.activations = true;
+                Hold::VanishedGroup(name)
+            } else if let Some(member) = group.missing_member.filter(|_| group.is_denied) {
+                Hold::MissingMember { group: name, member: member.to_owned() }
+            } else if let Some(&(gone, total)) = doubts.shrinking.get(&at).filter(|_| has_effect()) {
+                Hold::Members { group: name, gone, total }
+            } else {
+                continue;
+            };
+            held.reasons.push(reason);
+            held.withheld.groups.extend(group.stored.map(|it| it.revision.id));
         }
-        let guarded = |members: &[usize]| members.iter().filter(|&&user| plan.users[user].is_guarded()).count();
-        let gone = plan.users.iter().filter(|user| user.has_vanished()).count();
-        let removes_members = plan.groups.iter().any(|group| guarded(&group.remove) > 0);
-        if gone == 0 && !removes_members {
-            return Self::of_missing_members(plan).next();
+        let is_group_held = !held.reasons.is_empty();
+        for path in doubts.attributes {
+            let mut users = plan
+                .users
+                .iter()
+                .enumerate()
+                .filter(|(_, it)| it.is_active() && it.lost_attributes().any(|it| it == path));
+            let may_gain =
+                |effect| effect != Some(&Effect::Nothing) && (is_group_held || effect != Some(&Effect::Loss));
+            if users.any(|(at, _)| may_gain(effects.get(&at))) {
+                held.reasons.push(Hold::VanishedAttribute(path));
+                held.withheld.attributes.insert(path);
+                held.withheld.activations = true;
+            }
         }
-        if plan.users.iter().all(|user| user.listed.is_none()) {
-            return Some(Self::Empty("users"));
-        }
-        if removes_members && plan.groups.iter().all(|group| group.listed.is_none()) {
-            return Some(Self::Empty("groups"));
-        }
-        if removes_members && listing.groups.iter().all(|group| group.users.is_empty()) {
-            return Some(Self::Empty("memberships"));
-        }
-        if accepted.is_empty() {
-            return Some(Self::FirstRun);
-        }
-        let total = plan.users.iter().filter(|user| user.is_guarded()).count();
-        if is_mass_removal(gone, total) {
-            return Some(Self::Users { gone, total });
-        }
-        let mass_removal = plan.groups.iter().find_map(|group| {
-            let gone = guarded(&group.remove);
-            let total = guarded(group.members());
-            is_mass_removal(gone, total).then(|| Self::Members { group: group.name().to_owned(), gone, total })
-        });
-        mass_removal.or_else(|| Self::of_missing_members(plan).next())
+        (!held.reasons.is_empty()).then_some(held)
     }
 
-    /// A rename must not lift a deny, even for a disabled user, who may be enabled again.
-    fn of_missing_members(plan: &Plan<'_>) -> impl Iterator<Item = Self> {
-        plan.groups.iter().filter(|group| group.is_denied && !group.remove.is_empty()).filter_map(|group| {
-            Some(Self::MissingMember { group: group.name().to_owned(), member: group.missing_member?.to_owned() })
-        })
-    }
-
-    /// The removals that go ahead with the other changes. None if nothing does, because the listing as a whole is in
+    /// What is left out if the other changes go ahead. None if nothing does, because the listing as a whole is in
     /// doubt: it may admit the wrong people, or lack a denied group.
-    pub fn proceeds_with(&self) -> Option<Removals> {
-        match self {
-            Self::MissingMember { .. } => Some(Removals::KeepDenies),
-            Self::Members { .. } => Some(Removals::UsersOnly),
-            Self::Users { .. } => Some(Removals::Withhold),
-            Self::Scope | Self::Empty(_) | Self::FirstRun => None,
-        }
+    pub fn proceeds_without(&self) -> Option<&Withheld> {
+        (!matches!(self.reasons[0], Hold::Scope | Hold::Empty(_) | Hold::FirstRun)).then_some(&self.withheld)
     }
 
-    /// The missing members that this hold does not mention, although its confirmation would lift their denies.
-    pub fn warnings(&self, plan: &Plan<'_>) -> Vec<String> {
-        Self::of_missing_members(plan).filter(|other| other != self).map(|other| other.to_string()).collect()
+    pub fn message(&self) -> String {
+        self.reasons[0].to_string()
     }
 
-    /// The changes that wait, in words.
+    /// The other reasons, which a confirmation covers too.
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
+        self.reasons[1..].iter().map(Hold::to_string)
+    }
+
+    /// The changes that wait, in words. Removals come first, because administrators see only the start of a long list.
     pub fn pending(&self, plan: &Plan<'_>) -> impl Iterator<Item = String> {
-        let removals = self.proceeds_with().unwrap_or(Removals::Withhold);
-        self.steps().into_iter().flat_map(move |step| {
-            let waits = move |at: &usize| step.is_about_user() || plan.groups[*at].keeps_members(removals);
+        let first = [Step::Disable, Step::RemoveDeniedMembers, Step::RemoveMembers];
+        let steps = first.into_iter().chain(Step::ORDER.into_iter().filter(move |step| !first.contains(step)));
+        steps.flat_map(move |step| {
+            let waits = move |at: &usize| match (self.proceeds_without(), step) {
+                (None, _) => true,
+                (Some(withheld), Step::Disable) => withheld.removals,
+                (Some(withheld), Step::RemoveDeniedMembers | Step::RemoveMembers) => {
+                    plan.groups[*at].keeps_members(withheld)
+                }
+                (Some(withheld), Step::UpdateUser) => plan.users[*at].loses_any(&withheld.attributes),
+                (Some(withheld), Step::Enable) => withheld.activations,
+                _ => false,
+            };
             plan.targets(step).into_iter().filter(waits).flat_map(move |at| plan.describe(step, at))
         })
     }
+}
 
-    /// The steps that wait. Removals come first, because administrators see only the start of a long list.
-    fn steps(&self) -> Vec<Step> {
-        let removals: &[Step] = match self {
-            Self::MissingMember { .. } => &[Step::RemoveDeniedMembers],
-            Self::Members { .. } => &[Step::RemoveDeniedMembers, Step::RemoveMembers],
-            _ => &[Step::Disable, Step::RemoveDeniedMembers, Step::RemoveMembers],
-        };
-        let others = Step::ORDER.into_iter().filter(|step| self.proceeds_with().is_none() && !removals.contains(step));
-        removals.iter().copied().chain(others).collect()
+/// The reasons that hold all removals.
+fn of_whole_run(plan: &Plan<'_>, listing: &Listing, scope: &str, accepted: &str) -> Option<Hold> {
+    if !accepted.is_empty() && accepted != scope {
+        return Some(Hold::Scope);
     }
+    let gone = plan.users.iter().filter(|user| user.has_vanished()).count();
+    let removes_members = plan.groups.iter().flat_map(|group| &group.remove).any(|user| plan.users[*user].is_guarded());
+    if gone == 0 && !removes_members {
+        return None;
+    }
+    if plan.users.iter().all(|user| user.listed.is_none()) {
+        return Some(Hold::Empty("users"));
+    }
+    if removes_members && plan.groups.iter().all(|group| group.listed.is_none()) {
+        return Some(Hold::Empty("groups"));
+    }
+    if removes_members && listing.groups.iter().all(|group| group.users.is_empty()) {
+        return Some(Hold::Empty("memberships"));
+    }
+    if accepted.is_empty() {
+        return Some(Hold::FirstRun);
+    }
+    let total = plan.users.iter().filter(|user| user.is_guarded()).count();
+    is_mass_removal(gone, total).then_some(Hold::Users { gone, total })
 }
 
 /// Identifies what an administrator confirms: the scope and the held removals.
-pub(crate) fn digest(plan: &Plan<'_>, scope: &str, hold: Option<&Hold>) -> String {
-    let removals = hold.and_then(Hold::proceeds_with).unwrap_or(Removals::Withhold);
-    let holds_users = removals == Removals::Withhold;
+pub(crate) fn digest(plan: &Plan<'_>, scope: &str, held: Option<&Held>) -> String {
+    let all = Withheld { removals: true, ..Withheld::default() };
+    let withheld = held.map_or(&all, |it| &it.withheld);
     let mut hash = sha256(&[scope.as_bytes()]);
     let mut push = |removal: String| hash = sha256(&[&hash, removal.as_bytes()]);
-    for user in plan.users.iter().filter(|user| holds_users && user.has_vanished()).filter_map(|user| user.stored) {
+    for user in plan.users.iter().filter(|user| withheld.removals && user.has_vanished()).filter_map(|user| user.stored)
+    {
         push(user.revision.id.to_string());
     }
-    for group in plan.groups.iter().filter(|group| group.keeps_members(removals)) {
+    for group in plan.groups.iter().filter(|group| group.keeps_members(withheld)) {
         let removed = group
             .remove
             .iter()
@@ -129,9 +167,6 @@ pub(crate) fn digest(plan: &Plan<'_>, scope: &str, hold: Option<&Hold>) -> Strin
             push(format!("{} {}", user.revision.id, group.revision.id));
         }
     }
+    withheld.attributes.iter().for_each(|path| push((*path).to_owned()));
     hex::encode(&hash[..16])
-}
-
-fn is_mass_removal(gone: usize, total: usize) -> bool {
-    gone > REMOVALS_MAX && gone * 100 > total * REMOVALS_PERCENT_MAX
 }

@@ -1,5 +1,6 @@
 //! Decides how to make the cluster match a complete listing. No I/O.
 
+pub(crate) mod doubts;
 mod groups;
 pub(crate) mod guard;
 pub(crate) mod names;
@@ -7,6 +8,9 @@ pub(crate) mod names;
 mod tests;
 mod users;
 
+use std::collections::BTreeSet;
+
+use selvedge_domain::Id;
 use selvedge_types::printable;
 
 use crate::listing::Listing;
@@ -14,15 +18,17 @@ use crate::stored::Stored;
 use groups::GroupPlan;
 use users::UserPlan;
 
-/// Whether absent users are disabled and members are removed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Removals {
-    Apply,
-    /// Removes nobody from a denied group that has a missing member.
-    KeepDenies,
-    /// Disables absent users, but removes no members.
-    UsersOnly,
-    Withhold,
+/// The changes that a run leaves out; by default none.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Withheld {
+    /// Absent users stay active, and all groups keep their members.
+    pub removals: bool,
+    /// These groups keep their members.
+    pub groups: BTreeSet<Id>,
+    /// Users who would lose one of these attributes are not updated.
+    pub attributes: BTreeSet<&'static str>,
+    /// Nobody is enabled, because the listing may lack a deny.
+    pub activations: bool,
 }
 
 /// A kind of change to one user or group.
@@ -72,18 +78,22 @@ pub(crate) struct Plan<'a> {
     /// The stored groups at their own indices, then the new ones.
     pub groups: Vec<GroupPlan<'a>>,
     pub warnings: Vec<String>,
-    removals: Removals,
+    withheld: Withheld,
 }
 
 impl<'a> Plan<'a> {
-    pub fn new(stored: &'a Stored, listing: &'a Listing, removals: Removals) -> Self {
+    pub fn new(stored: &'a Stored, listing: &'a Listing, withheld: &Withheld) -> Self {
         let mut warnings = Vec::new();
-        let users = users::plan(&stored.users, listing, removals, &mut warnings);
-        let groups = groups::plan(stored, listing, &users, removals, &mut warnings);
+        let users = users::plan(&stored.users, listing, withheld, &mut warnings);
+        let groups = groups::plan(stored, listing, &users, withheld, &mut warnings);
         let unnamed: Vec<usize> = (0..groups.len()).filter(|&at| groups[at].naming.name.is_none()).collect();
-        let mut plan = Self { users, groups, warnings, removals };
+        let mut plan = Self { users, groups, warnings, withheld: withheld.clone() };
         plan.fail(Step::CreateGroup, &unnamed);
-        for group in plan.groups.iter_mut().filter(|group| group.keeps_members(removals)) {
+        // Anybody may have joined it.
+        if plan.groups.iter().any(|group| group.is_incomplete && (group.is_denied || group.stored.is_none())) {
+            plan.fail(Step::UpdateUser, &Vec::from_iter(0..plan.users.len()));
+        }
+        for group in plan.groups.iter_mut().filter(|group| group.keeps_members(withheld)) {
             for user in group.remove.drain(..) {
                 plan.users[user].is_blocked = true;
             }
@@ -143,11 +153,12 @@ impl<'a> Plan<'a> {
         let user = || &self.users[at];
         let group = || &self.groups[at];
         match step {
-            Step::Disable => user().is_active() && user().is_leaver(self.removals),
+            Step::Disable => user().is_active() && user().is_leaver(&self.withheld),
             Step::FreeUserName => user().naming.aside.is_some(),
-            Step::UpdateUser if user().lacks_deny => false,
+            Step::UpdateUser if user().lacks_deny || user().loses_any(&self.withheld.attributes) => false,
+            Step::Enable if self.withheld.activations => false,
             // A write would end the quarantine too early. `Enable` updates the user as well.
-            Step::UpdateUser => user().is_outdated() && (!user().is_quarantined() || user().is_leaver(self.removals)),
+            Step::UpdateUser => user().is_outdated() && (!user().is_quarantined() || user().is_leaver(&self.withheld)),
             Step::CreateUser => user().stored.is_none() && user().naming.is_granted,
             Step::FreeGroupName => group().naming.aside.is_some(),
             Step::RenameGroup => {

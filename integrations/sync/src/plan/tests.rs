@@ -3,8 +3,9 @@ use std::collections::BTreeSet;
 use proptest::prelude::{Strategy, any, proptest};
 use selvedge_domain::Id;
 
-use super::guard::{Hold, digest};
-use super::{Plan, Removals, Step};
+use super::doubts::{Effect, Effects};
+use super::guard::{Held, Hold, digest};
+use super::{Plan, Step, Withheld};
 use crate::attributes::Profile;
 use crate::listing::{Group, Listing, User};
 use crate::stored::{Revision, Stored, StoredGroup, StoredUser};
@@ -23,12 +24,19 @@ fn company(size: u32) -> Listing {
     Listing { users, groups: vec![group("s", "staff", &Vec::from_iter(0..size))], ..Listing::default() }
 }
 
-fn changes(stored: &Stored, listing: &Listing, removals: Removals) -> Vec<String> {
-    Plan::new(stored, listing, removals).changes(&Step::ORDER).collect()
+fn changes(stored: &Stored, listing: &Listing, withheld: &Withheld) -> Vec<String> {
+    Plan::new(stored, listing, withheld).changes(&Step::ORDER).collect()
 }
 
 fn hold(stored: &Stored, listing: &Listing, accepted: &str) -> Option<Hold> {
-    Hold::of(&Plan::new(stored, listing, Removals::Apply), listing, "scope", accepted)
+    let plan = Plan::new(stored, listing, &Withheld::default());
+    Some(Held::of(&plan, listing, "scope", accepted, &Effects::new())?.reasons.remove(0))
+}
+
+/// If the broker reports the same effect for every user, or does not answer.
+fn held(stored: &Stored, listing: &Listing, effect: Option<Effect>) -> Option<Held> {
+    let effects = (0..stored.users.len()).filter_map(|user| Some((user, effect?))).collect();
+    Held::of(&Plan::new(stored, listing, &Withheld::default()), listing, "scope", "scope", &effects)
 }
 
 fn imported(listing: &Listing) -> Stored {
@@ -37,7 +45,7 @@ fn imported(listing: &Listing) -> Stored {
 
 /// Makes the first writes of a plan on a model of the cluster, in which names must always be unique.
 fn applied(stored: &Stored, listing: &Listing, writes: usize) -> Stored {
-    let plan = Plan::new(stored, listing, Removals::Apply);
+    let plan = Plan::new(stored, listing, &Withheld::default());
     let Stored { mut users, mut groups, denied } = stored.clone();
     let mut group_rows = Vec::from_iter(0..plan.groups.len());
     let mut rows = Vec::from_iter(0..plan.users.len());
@@ -94,7 +102,7 @@ fn imported_teams(members: [&[u32]; 4]) -> Stored {
 #[test]
 fn a_new_user_is_enabled_after_joining_their_groups() {
     let expected = ["create user `u1`", "add `u1` to group `staff`", "enable user `u1`"];
-    assert_eq!(changes(&imported(&company(1)), &company(2), Removals::Apply), expected);
+    assert_eq!(changes(&imported(&company(1)), &company(2), &Withheld::default()), expected);
 }
 
 #[test]
@@ -134,15 +142,15 @@ fn nothing_is_adopted_by_name() {
     stored.groups[0].external_id.clear();
     let expected =
         ["create user `u1`", "create group `staff (s)`", "add `u1` to group `staff (s)`", "enable user `u1`"];
-    assert_eq!(changes(&stored, &company(2), Removals::Apply), expected);
-    assert_eq!(Plan::new(&stored, &company(2), Removals::Apply).warnings.len(), 2);
+    assert_eq!(changes(&stored, &company(2), &Withheld::default()), expected);
+    assert_eq!(Plan::new(&stored, &company(2), &Withheld::default()).warnings.len(), 2);
 }
 
 #[test]
 fn a_failed_addition_cancels_only_its_users_activations() {
     let stored = imported(&company(2));
     let listing = Listing { groups: vec![group("s", "staff", &[]), group("d", "denied", &[0, 2])], ..company(4) };
-    let mut plan = Plan::new(&stored, &listing, Removals::Apply);
+    let mut plan = Plan::new(&stored, &listing, &Withheld::default());
     plan.fail(Step::CreateGroup, &[1]);
     let rest: Vec<_> = plan.changes(&[Step::AddMembers, Step::Enable]).collect();
     assert_eq!(rest, ["enable user `u3`"]);
@@ -153,8 +161,11 @@ fn a_quarantined_user_is_not_written_until_their_groups_are_correct() {
     let mut stored = imported(&company(1));
     stored.users[0].revision.meta.quarantined = true;
     let listing = Listing { users: vec![user("000", "ann")], ..company(0) };
-    assert_eq!(changes(&stored, &listing, Removals::Apply), ["remove `ann` from group `staff`", "enable user `ann`"]);
-    assert!(changes(&stored, &listing, Removals::Withhold).is_empty());
+    assert_eq!(
+        changes(&stored, &listing, &Withheld::default()),
+        ["remove `ann` from group `staff`", "enable user `ann`"]
+    );
+    assert!(changes(&stored, &listing, &Withheld { removals: true, ..Withheld::default() }).is_empty());
 }
 
 #[test]
@@ -163,7 +174,7 @@ fn removing_more_than_five_and_more_than_a_tenth_is_held() {
         let stored = imported(&company(before));
         for listing in [company(after), Listing { users: company(before).users, ..company(after) }] {
             assert_eq!(hold(&stored, &listing, "scope").is_some(), is_held, "{before} to {after}");
-            assert!(changes(&stored, &listing, Removals::Withhold).is_empty());
+            assert!(changes(&stored, &listing, &Withheld { removals: true, ..Withheld::default() }).is_empty());
         }
     }
 }
@@ -185,13 +196,16 @@ fn disabled_accounts_are_never_held_even_outside_the_selection() {
     let stored = imported(&company(20));
     let listing = Listing { disabled: company(20).users.into_iter().map(|user| user.id).collect(), ..company(1) };
     assert_eq!(hold(&stored, &listing, "scope"), None);
-    assert_eq!(Plan::new(&stored, &listing, Removals::Withhold).targets(Step::Disable).len(), 20);
+    assert_eq!(
+        Plan::new(&stored, &listing, &Withheld { removals: true, ..Withheld::default() }).targets(Step::Disable).len(),
+        20
+    );
 }
 
 #[test]
 fn a_confirmation_covers_the_scope_and_the_removals_but_survives_a_joiner() {
     let stored = imported(&company(9));
-    let of = |listing: &Listing, scope: &str| digest(&Plan::new(&stored, listing, Removals::Apply), scope, None);
+    let of = |listing: &Listing, scope: &str| digest(&Plan::new(&stored, listing, &Withheld::default()), scope, None);
     let mut listing = company(2);
     let confirmed = of(&listing, "scope");
     listing.users.push(user("new", "ann"));
@@ -210,10 +224,13 @@ fn a_held_group_neither_delays_a_deleted_user_nor_needs_another_confirmation() {
         groups: vec![group("s", "staff", &[0, size - 1, 7])],
         ..Listing::default()
     });
-    let held = hold(&stored, &listings[1], "scope").unwrap();
-    assert_eq!(changes(&stored, &listings[1], held.proceeds_with().unwrap()), ["disable user `u8` (no longer listed)"]);
+    let held = held(&stored, &listings[1], None).unwrap();
+    assert_eq!(
+        changes(&stored, &listings[1], held.proceeds_without().unwrap()),
+        ["disable user `u8` (no longer listed)"]
+    );
     let [before, after] =
-        listings.each_ref().map(|it| digest(&Plan::new(&stored, it, Removals::Apply), "scope", Some(&held)));
+        listings.each_ref().map(|it| digest(&Plan::new(&stored, it, &Withheld::default()), "scope", Some(&held)));
     assert_eq!(before, after);
 }
 
@@ -229,9 +246,9 @@ fn a_user_joins_denied_groups_first_and_leaves_them_last_and_gains_nothing_after
         "remove `u0` from group `a`",
         "remove `u0` from group `x`",
     ];
-    assert_eq!(changes(&stored, &listing, Removals::Apply), expected);
+    assert_eq!(changes(&stored, &listing, &Withheld::default()), expected);
     for step in [Step::AddDeniedMembers, Step::UpdateUser, Step::AddMembers] {
-        let mut plan = Plan::new(&stored, &listing, Removals::Apply);
+        let mut plan = Plan::new(&stored, &listing, &Withheld::default());
         plan.fail(step, &plan.targets(step));
         let later: Vec<_> = Step::ORDER.into_iter().skip_while(|it| *it != step).skip(1).collect();
         assert_eq!(Vec::from_iter(plan.changes(&later)), ["remove `u0` from group `a`"], "{step:?}");
@@ -242,7 +259,7 @@ fn a_user_joins_denied_groups_first_and_leaves_them_last_and_gains_nothing_after
 fn a_failed_rename_keeps_the_groups_joiners_inactive() {
     let stored = imported(&company(1));
     let listing = Listing { groups: vec![group("s", "denied", &[0, 1])], ..company(2) };
-    let mut plan = Plan::new(&stored, &listing, Removals::Apply);
+    let mut plan = Plan::new(&stored, &listing, &Withheld::default());
     plan.fail(Step::RenameGroup, &[0]);
     assert_eq!(plan.changes(&[Step::AddMembers, Step::Enable]).count(), 0);
 }
@@ -256,7 +273,7 @@ fn the_members_of_a_group_that_cannot_be_created_only_lose_access() {
     let mut listing = teams([&[], &[0, 1], &[], &[0]]);
     listing.groups.push(group("t", "temps", &[0]));
     let expected = ["add `u0` to group `y`", "add `u1` to group `b`", "remove `u0` from group `a`"];
-    assert_eq!(changes(&stored, &listing, Removals::Apply), expected);
+    assert_eq!(changes(&stored, &listing, &Withheld::default()), expected);
 }
 
 #[test]
@@ -266,20 +283,80 @@ fn a_missing_member_holds_only_the_removals_from_its_denied_groups() {
     listing.groups[1].missing_member = Some("cn=old".into());
     assert_eq!(hold(&stored, &listing, "scope"), None);
     listing.groups[3].groups.push(1);
-    let held = hold(&stored, &listing, "scope").unwrap();
-    assert_eq!(held, Hold::MissingMember { group: "x".into(), member: "cn=old".into() });
+    let held = held(&stored, &listing, None).unwrap();
+    assert_eq!(held.reasons, [Hold::MissingMember { group: "x".into(), member: "cn=old".into() }]);
     assert_eq!(
-        changes(&stored, &listing, held.proceeds_with().unwrap()),
+        changes(&stored, &listing, held.proceeds_without().unwrap()),
         ["remove `u0` from group `a`", "remove `u1` from group `y`"]
     );
-    let plan = Plan::new(&stored, &listing, Removals::Apply);
+    let plan = Plan::new(&stored, &listing, &Withheld::default());
     assert_eq!(Vec::from_iter(held.pending(&plan)), ["remove `u0` from group `x`"]);
-    assert_eq!(Hold::Scope.warnings(&plan), [held.to_string()]);
-    let of = |stored: &Stored| digest(&Plan::new(stored, &listing, Removals::Apply), "scope", Some(&held));
+    let with_other_scope = Held::of(&plan, &listing, "scope", "other", &Effects::new()).unwrap();
+    assert_eq!(Vec::from_iter(with_other_scope.warnings()), [held.message()]);
+    let of = |stored: &Stored| digest(&Plan::new(stored, &listing, &Withheld::default()), "scope", Some(&held));
     assert_eq!(of(&stored), of(&imported_teams([&[], &[], &[0], &[]])), "the next run holds the same plan");
     assert_ne!(of(&stored), of(&imported_teams([&[], &[], &[0, 1], &[]])));
     listing.users[0].active = false;
-    assert_eq!(hold(&stored, &listing, "scope"), Some(held));
+    assert_eq!(hold(&stored, &listing, "scope").as_ref(), held.reasons.first());
+}
+
+#[test]
+fn a_vanished_group_is_held_if_that_may_give_access() {
+    let stored = imported_teams([&[0], &[1], &[0], &[]]);
+    let mut listing = teams([&[], &[1], &[0], &[]]);
+    listing.groups.retain(|group| group.name != "x");
+    listing.users.push(user("new", "cat"));
+    assert!(held(&stored, &listing, Some(Effect::Nothing)).is_none());
+    for effect in [Some(Effect::Gain), None] {
+        let held = held(&stored, &listing, effect).unwrap();
+        assert_eq!(held.reasons, [Hold::VanishedGroup("x".into())]);
+        let expected = ["create user `cat`", "remove `u0` from group `a`"];
+        assert_eq!(changes(&stored, &listing, held.proceeds_without().unwrap()), expected);
+    }
+    let mut listing = teams([&[0], &[1], &[0], &[]]);
+    listing.groups.retain(|group| group.name != "b");
+    assert!(held(&stored, &listing, Some(Effect::Loss)).is_none() && held(&stored, &listing, None).is_none());
+}
+
+#[test]
+fn a_vanished_attribute_is_held_if_that_may_give_access() {
+    let titled = |users: usize| {
+        let mut listing = company(2);
+        listing.users.iter_mut().take(users).for_each(|user| user.attributes.push(("title".into(), "temp".into())));
+        listing
+    };
+    let stored = imported(&titled(2));
+    assert!(held(&stored, &titled(1), Some(Effect::Gain)).is_none(), "one user's change is no mistake");
+    assert!(held(&stored, &titled(0), Some(Effect::Loss)).is_none());
+    let held = held(&stored, &company(3), Some(Effect::Gain)).unwrap();
+    assert_eq!(held.reasons, [Hold::VanishedAttribute("title")]);
+    assert_eq!(
+        changes(&stored, &company(3), held.proceeds_without().unwrap()),
+        ["create user `u2`", "add `u2` to group `staff`"]
+    );
+}
+
+#[test]
+fn a_large_loss_is_held_for_its_group_alone_and_only_if_it_has_an_effect() {
+    let listing = |members: [&[u32]; 2]| Listing {
+        groups: vec![group("a", "a", members[0]), group("b", "b", members[1])],
+        ..company(6)
+    };
+    let (stored, listing) = (imported(&listing([&[0, 1, 2, 3, 4, 5], &[0, 1]])), listing([&[], &[0]]));
+    assert!(held(&stored, &listing, Some(Effect::Nothing)).is_none());
+    let held = held(&stored, &listing, Some(Effect::Loss)).unwrap();
+    assert_eq!(changes(&stored, &listing, held.proceeds_without().unwrap()), ["remove `u1` from group `b`"]);
+}
+
+#[test]
+fn an_unreadable_group_keeps_its_members_and_delays_no_other_loss() {
+    let stored = imported_teams([&[0], &[0], &[0], &[]]);
+    for (unreadable, gains) in [(1, &["add `u1` to group `b`"][..]), (3, &[])] {
+        let mut listing = teams([&[0], &[1], &[0], &[]]);
+        listing.groups[unreadable] =
+            Group { users: Vec::new(), unreadable: Some("403".into()), ..listing.groups[unreadable].clone() };
+        assert_eq!(changes(&stored, &listing, &Withheld::default()), [gains, &["remove `u0` from group `b`"]].concat());
+    }
 }
 
 /// Listings with repeated IDs, contested names and cycles.
@@ -299,7 +376,7 @@ proptest! {
     fn one_run_repairs_an_interrupted_one(first in listings(), second in listings(), last in listings(), writes in 0..20_usize) {
         let interrupted = applied(&imported(&first), &second, writes);
         let stored = applied(&interrupted, &last, usize::MAX);
-        assert_eq!(changes(&stored, &last, Removals::Apply), Vec::<String>::new());
+        assert_eq!(changes(&stored, &last, &Withheld::default()), Vec::<String>::new());
         for user in &stored.users {
             let entries = last.users.iter().filter(|it| it.id == user.external_id);
             assert_eq!(user.active, entries.map(|it| it.active).min() == Some(true), "{user:?}");

@@ -1,8 +1,8 @@
 //! Matches listed users with stored ones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::Removals;
+use super::Withheld;
 use super::names::{self, Claim, Naming};
 use crate::attributes::Profile;
 use crate::listing::{Listing, User};
@@ -55,8 +55,22 @@ impl UserPlan<'_> {
         self.stored.is_some() && (self.is_listed_active() || self.has_vanished())
     }
 
-    pub(super) fn is_leaver(&self, removals: Removals) -> bool {
-        self.is_disabled || (self.is_absent() && (removals != Removals::Withhold || !self.is_active()))
+    pub(super) fn is_leaver(&self, withheld: &Withheld) -> bool {
+        self.is_disabled || (self.is_absent() && (!withheld.removals || !self.is_active()))
+    }
+
+    /// The attributes that the user has in the cluster, but not in the source.
+    pub fn lost_attributes(&self) -> impl Iterator<Item = &'static str> {
+        self.stored.zip(self.listed).into_iter().flat_map(|(stored, listed)| {
+            stored
+                .profile
+                .paths()
+                .filter(|path| listed.attributes.iter().all(|(key, value)| key != path || value.is_empty()))
+        })
+    }
+
+    pub(super) fn loses_any(&self, attributes: &BTreeSet<&str>) -> bool {
+        !attributes.is_empty() && self.lost_attributes().any(|path| attributes.contains(path))
     }
 
     pub(super) fn is_outdated(&self) -> bool {
@@ -69,7 +83,7 @@ impl UserPlan<'_> {
 pub(super) fn plan<'a>(
     stored: &'a [StoredUser],
     listing: &'a Listing,
-    removals: Removals,
+    withheld: &Withheld,
     warnings: &mut Vec<String>,
 ) -> Vec<UserPlan<'a>> {
     let mut listed: BTreeMap<&str, &User> = BTreeMap::new();
@@ -97,7 +111,7 @@ pub(super) fn plan<'a>(
     let claims = users.iter().map(|user| Claim {
         current: user.stored.map(|user| user.name.as_str()),
         wanted: user.listed.and_then(|user| names::valid(&user.user_name)),
-        yields: user.is_leaver(removals),
+        yields: user.is_leaver(withheld),
         id: user.stored.map(|user| user.revision.id),
     });
     let namings = names::assign(&claims.collect::<Vec<_>>());

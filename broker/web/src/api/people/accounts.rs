@@ -107,9 +107,24 @@ pub(crate) async fn regroup(
     let changes = GroupChanges { add: tidied(&groups.add), remove: tidied(&groups.remove) };
     let state = context.newest().await?;
     let mut notes = group_names::check(&state, &changes.add, &changes.remove)?;
-    notes.extend(super::end_dates::kept(&state, local_user_id(&state, &groups.user)?, &changes.add));
-    let (_, changed) = change(&context, &caller, &wanted, &groups.user, UserChange::Groups(changes)).await?;
-    Ok(changed.answer(StatusCode::OK, Regrouped { notes, changed: changed.info(&context) }))
+    let user = member_id(&state, &groups.user, &changes.remove)?;
+    notes.extend(super::end_dates::kept(&state, user, &changes.add));
+    let body = Body::ChangeUser(ChangeUser { user, change: Some(UserChange::Groups(changes)) });
+    let changed = context.change(&caller, &wanted, "user.groups", &format!("user/{user}"), body.clone()).await?;
+    let access = crate::api::policy::effects::of_committed(&context, &caller, state, body).await;
+    Ok(changed.answer(StatusCode::OK, Regrouped { notes, access, changed: changed.info(&context) }))
+}
+
+/// Of several users with a name, a removal means the one who is a member.
+fn member_id(state: &Applied, name: &str, left: &[String]) -> Result<Id, Problem> {
+    let groups = Vec::from_iter(left.iter().flat_map(|group| state.editable_group_ids(group)));
+    let is_member = |user: &User| state.group_ids_of(user).any(|group| groups.contains(&group));
+    let namesakes = state.all_named(Table::User, name).into_iter().filter_map(|id| state.by_id(id));
+    match &Vec::from_iter(namesakes.filter(is_member))[..] {
+        [] => local_user_id(state, name),
+        [only] => Ok(only.id()),
+        _ => Err(Problem::conflict(format!("several members are called `{name}`: write `directory/{name}`"))),
+    }
 }
 
 /// Renames a local user. A new user name voids a pending invitation.

@@ -1,6 +1,5 @@
 //! Checks the names of the groups that a user is added to, since a mistyped name creates a group.
 
-use selvedge_api::config::ObjectChange;
 use selvedge_broker_audit::clipped;
 use selvedge_broker_context::{Problem, spelling};
 use selvedge_broker_jobs::health::unresolved;
@@ -28,21 +27,6 @@ pub(crate) fn check(state: &State, joined: &[String], left: &[String]) -> Result
     }
     notes.dedup();
     Ok(notes)
-}
-
-/// Warns about deleted groups whose members a policy has denied.
-pub(crate) fn lifted_denies(before: &State, changed: &[ObjectChange]) -> Vec<String> {
-    let deleted = changed
-        .iter()
-        .filter(|it| it.change == "deleted")
-        .filter_map(ObjectChange::key)
-        .filter(|key| key.kind == Kind::Group);
-    let warning = |key: Key| {
-        let group = before.editable_groups(&key.name).pop().filter(|group| !before.members_of(group).is_empty())?;
-        let policy = before.denying(group.id())?;
-        Some(format!("without the group `{}`, policy `{policy}` no longer denies its members", key.name))
-    };
-    deleted.filter_map(warning).collect()
 }
 
 /// Like [`check`], for one group of an import. The note suits the preview as well as the result.

@@ -30,7 +30,7 @@ use utoipa::IntoParams;
 use super::objects::{all, changed_by, of_kind};
 use super::preview::{self, Preview};
 use super::surprises::surprises;
-use super::{revisions, sealing};
+use super::{effects, revisions, sealing};
 use crate::Context;
 use crate::api::audit::{channels, receivers};
 use crate::api::people::{directories, leads};
@@ -111,34 +111,36 @@ fn matching(state: Arc<Applied>, scope: Option<&Scope>, which: Which) -> Result<
     })
 }
 
-/// Rollback options.
+/// Options of a transaction.
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(crate) struct Rollback {
+pub(crate) struct Options {
     /// The revision to restore. Names resolve to the identities that had them then, and tests that expect a denial must
     /// still pass even if the change deletes them.
     restores: Option<u64>,
     /// Do not check the tests that the change deletes.
     #[serde(default)]
     drop_tests: bool,
+    /// Whether to report who gains and who loses access; by default only in a dry run.
+    effects: Option<bool>,
 }
 
 /// How often a change is tested again because something else was changed in the meantime.
 const ATTEMPTS_MAX: usize = 5;
 
 /// Creates, replaces and deletes configuration objects in one transaction.
-#[utoipa::path(post, path = "/api/v1/apply", tag = "configuration", params(Rollback), request_body = ApplyRequest,
+#[utoipa::path(post, path = "/api/v1/apply", tag = "configuration", params(Options), request_body = ApplyRequest,
     responses((status = 200, body = ApplyAnswer), (status = 409, body = Problem), (status = 412, body = Problem),
         (status = 422, body = Problem)))]
 pub(crate) async fn apply(
     State(context): State<Arc<Context>>,
     caller: Caller,
     wanted: Wanted,
-    Params(rollback): Params<Rollback>,
+    Params(options): Params<Options>,
     headers: axum::http::HeaderMap,
     Input(mut request): Input<ApplyRequest>,
 ) -> Result<Response, Problem> {
-    if super::released_cli::is_before(5, &headers) && rollback.restores.is_none() {
+    if super::released_cli::is_before(5, &headers) && options.restores.is_none() {
         let state = context.cluster.state();
         for object in &mut request.objects {
             super::released_cli::keep_version_5(&state, object);
@@ -148,9 +150,9 @@ pub(crate) async fn apply(
         super::released_cli::check_deletes(&context.cluster.state(), &request.deletes)?;
     }
     let dry_run = request.dry_run;
-    let restores = rollback.restores.filter(|_| context.cluster.state().version() >= policy::CAUTIOUS_SINCE);
+    let restores = options.restores.filter(|_| context.cluster.state().version() >= policy::CAUTIOUS_SINCE);
     let applied =
-        Arc::new(Apply { restores, ..prepare(&context, &caller, request, rollback.restores.is_some()).await? });
+        Arc::new(Apply { restores, ..prepare(&context, &caller, request, options.restores.is_some()).await? });
     let mut attempt = 0;
     let (before, checked, done) = loop {
         let mut before = context.cluster.state();
@@ -161,13 +163,18 @@ pub(crate) async fn apply(
             before = context.newest().await?;
             command.expect_revision.get_or_insert(policy::revision(&before));
         }
-        if is_tested && rollback.restores.is_some() && !rollback.drop_tests {
+        if is_tested && options.restores.is_some() && !options.drop_tests {
             preview::check_rollback(&context, &caller, before.clone(), command.clone()).await?;
         }
         if dry_run || is_tested {
             match Preview::of(&context, &caller, before.clone(), command.clone(), dry_run).await {
                 Ok(preview) if dry_run => {
-                    return Ok(Json(rehearsed(&context, &caller, before, preview, applied).await?).into_response());
+                    let access = match options.effects {
+                        Some(false) => None,
+                        _ => Some(effects::of_preview(&context, &caller, before.clone(), preview.after.clone()).await?),
+                    };
+                    let answer = rehearsed(&context, &caller, before, preview, applied).await?;
+                    return Ok(Json(ApplyAnswer { access, ..answer }).into_response());
                 }
                 Ok(preview) => checked = preview.checked,
                 // A retry of a change that was made: the log knows its outcome.
@@ -198,11 +205,25 @@ pub(crate) async fn apply(
     let state = context.cluster.state();
     let revision = policy::revision(&state);
     leads::limit_changes(caller.scope.as_ref(), &state, &mut changed);
+    let mut access = None;
+    if options.effects == Some(true) && !changed.is_empty() {
+        access = effects::of_committed(&context, &caller, before.clone(), Body::Apply(Apply::clone(&applied))).await;
+    }
     let Remarks { unresolved, warnings } = remarks(&context, &caller, before, state, applied, &changed).await?;
     let ChangedInfo { position, enforced } = done.info(&context);
     let (tests, position) = (Tests::from(checked), Some(position));
-    let answer =
-        ApplyAnswer { revision, dry_run, changed, unresolved, warnings, tests, ends_sessions: 0, position, enforced };
+    let answer = ApplyAnswer {
+        revision,
+        dry_run,
+        changed,
+        unresolved,
+        warnings,
+        tests,
+        access,
+        ends_sessions: 0,
+        position,
+        enforced,
+    };
     Ok(done.answer(StatusCode::OK, answer))
 }
 
@@ -223,6 +244,7 @@ async fn rehearsed(
         unresolved,
         warnings,
         tests: Tests::from(checked),
+        access: None,
         ends_sessions,
         position: None,
         enforced: None,
@@ -250,7 +272,6 @@ async fn remarks(
         }
         _ => None,
     }));
-    let lifted = crate::api::people::group_names::lifted_denies(&before, changed);
     let has_countries = context.edge.as_ref().is_none_or(|edge| edge.has_countries());
     let decider = context.decider.clone();
     let scope = caller.scope.clone();
@@ -274,7 +295,6 @@ async fn remarks(
             unresolved: with_similar(&after, found),
             warnings: [
                 overridden,
-                lifted,
                 future_starts,
                 selvedge_broker_jobs::health::delegation::warnings(&before, &after, &objects),
                 surprises(&before, &decider.indexes(&before), &after, &objects, has_countries),

@@ -1,6 +1,7 @@
 //! Routes for the configuration, and for explaining and simulating its effect.
 
 pub(super) mod config;
+pub(super) mod effects;
 pub(super) mod explain;
 pub(super) mod lifecycle;
 pub(super) mod managed;

@@ -1,0 +1,147 @@
+//! Groups principals whom the policies about an endpoint cannot tell apart, so that each kind is decided once.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::concerned::{Audience, open_applications};
+use super::{BATCH, IndexedState};
+use crate::policy::entitlement::segments_of;
+use crate::policy::evaluate::resource_scopes;
+use crate::policy::index::Loaded;
+use crate::policy::reach::members;
+use crate::policy::{Context, Principal, claims};
+use crate::rows::{Directory, User, Workload};
+use crate::segment::Endpoint;
+use crate::state::Table;
+use crate::{Id, State};
+
+/// An endpoint, and what its policies in both states can ask about.
+pub(super) struct Question<'a> {
+    pub sides: [&'a IndexedState<'a>; 2],
+    pub endpoint: Endpoint,
+    pub now_ms: u64,
+    pub policies: BTreeMap<(usize, Id), &'a Arc<Loaded>>,
+    pub attributes: BTreeSet<String>,
+    /// The users and groups that they name.
+    named: BTreeSet<Id>,
+    group_numbers: BTreeSet<u32>,
+    names_list: bool,
+    reads_name: bool,
+}
+
+/// All that the policies can see of a user in one state.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Traits {
+    is_admitted: bool,
+    directory: Option<Id>,
+    groups: Vec<u32>,
+    former_lists: Vec<Id>,
+    attributes: BTreeMap<String, Vec<String>>,
+    claims_vary: bool,
+    end_dates: (u64, Vec<(u32, u64)>),
+}
+
+impl<'a> Question<'a> {
+    pub fn new(sides: [&'a IndexedState<'a>; 2], endpoint: Endpoint, now_ms: u64) -> Self {
+        let mut policies = BTreeMap::new();
+        for (at, side) in sides.into_iter().enumerate() {
+            let [matched, covering] = segments_of(&side.segments, &endpoint);
+            let wider = [covering, side.segments.covering_any_address(&endpoint, &matched)].concat();
+            let about = |segments| resource_scopes(segments).into_iter().flat_map(move |scope| side.about(&scope));
+            let relevant = about(&matched).chain(about(&wider).filter(|it| it.forbids()));
+            policies.extend(relevant.map(|loaded| ((at, loaded.row.id()), loaded)));
+        }
+        let references = policies.values().flat_map(|it| &it.row.references);
+        let named = BTreeSet::from_iter(references.flat_map(|it| it.id.iter().chain(&it.namesakes)).copied());
+        let groups = Vec::from_iter(named.iter().flat_map(|id| sides.iter().filter_map(|it| it.state.group_head(*id))));
+        Self {
+            attributes: policies.values().flat_map(|it| it.attributes()).cloned().collect(),
+            reads_name: policies.values().any(|it| it.reads_name()),
+            group_numbers: groups.iter().map(|it| it.number).collect(),
+            names_list: groups.iter().any(|it| it.directory.is_none()),
+            sides,
+            endpoint,
+            now_ms,
+            policies,
+            named,
+        }
+    }
+
+    /// Divides an audience into non-empty lists of peers. `None` if the time has run out.
+    pub fn peers(&self, audience: &Audience, has_time: &dyn Fn() -> bool) -> Option<Vec<Vec<Principal>>> {
+        let mut alone = Vec::new();
+        let mut by_traits = BTreeMap::<_, Vec<_>>::new();
+        for (nth, principal) in self.principals(audience).into_iter().enumerate() {
+            (nth % BATCH != 0 || has_time()).then_some(())?;
+            match principal {
+                Principal::User(id) if !self.reads_name && !self.named.contains(&id) => {
+                    let traits = self.sides.map(|it| Some(self.traits(it.state, it.state.by_id(id)?)));
+                    by_traits.entry(traits).or_default().push(principal);
+                }
+                _ => alone.push(vec![principal]),
+            }
+        }
+        alone.extend(by_traits.into_values());
+        Some(alone)
+    }
+
+    /// Returns true if an attribute that these policies read can differ from one of a user's sign-ins to the next.
+    pub fn claims_vary(&self, state: &State, user: &User, pushed: &BTreeMap<String, Vec<String>>) -> bool {
+        let directory = user.directory.unwrap_or_default();
+        let is_pushed = |name: &&String| match claims::is_groups(name) {
+            true => state.first_pushed_group(directory).is_some(),
+            false => pushed.keys().any(|it| it.eq_ignore_ascii_case(name)),
+        };
+        let open = Vec::from_iter(self.attributes.iter().filter(|name| !is_pushed(name)));
+        if open.is_empty() {
+            return false;
+        }
+        let provider = state.by_id::<Directory>(directory).and_then(|it| it.login);
+        let logins = state.logins_of(user.id()).into_iter();
+        let of_logins = logins.flat_map(|it| it.claims.into_keys().chain(it.omitted).chain(it.unasked));
+        let mut claimed = provider.into_iter().flat_map(|it| it.claims.into_keys()).chain(of_logins);
+        claimed.any(|claim| open.iter().any(|name| name.eq_ignore_ascii_case(&claim)))
+    }
+
+    /// Returns true if membership in a group can matter.
+    pub fn has_group(&self, number: u32) -> bool {
+        self.group_numbers.contains(&number) || self.attributes.iter().any(|name| claims::is_groups(name))
+    }
+
+    fn principals(&self, audience: &Audience) -> BTreeSet<Principal> {
+        let mut permitted = Audience::default();
+        if audience.is_everybody {
+            self.policies.values().filter(|it| !it.forbids()).for_each(|it| permitted.add(&Audience::of(it)));
+        }
+        let Audience { is_everybody, groups, principals } = if audience.is_everybody { &permitted } else { audience };
+        let mut found = principals.clone();
+        for state in self.sides.map(|it| it.state) {
+            if *is_everybody {
+                found.append(&mut state.ids(Table::User).map(Principal::User).collect());
+                found.extend(state.rows::<Workload>().map(|it| Principal::Workload(it.id())));
+                found.extend(open_applications(state).map(|it| Principal::Anonymous(it.id())));
+            } else {
+                found.extend(groups.iter().flat_map(|group| members(state, *group)).map(Principal::User));
+            }
+        }
+        found
+    }
+
+    fn traits(&self, state: &State, user: User) -> Traits {
+        let user = user.at(self.now_ms);
+        let mut attributes = BTreeMap::new();
+        if !self.attributes.is_empty() {
+            attributes = claims::of(state, &user, &Context::default(), Some(&self.attributes));
+        }
+        let dated = user.membership_ends.iter().filter(|end| self.has_group(end.number));
+        Traits {
+            is_admitted: user.is_enabled() && !state.is_held(user.id(), user.vouched_epoch),
+            directory: user.directory,
+            groups: user.groups.iter().copied().filter(|number| self.has_group(*number)).collect(),
+            former_lists: if self.names_list { state.lists_of_namesakes(&user, &[]) } else { Vec::new() },
+            claims_vary: self.claims_vary(state, &user, &attributes),
+            attributes,
+            end_dates: (user.expires_ms, dated.map(|end| (end.number, end.expires_ms)).collect()),
+        }
+    }
+}

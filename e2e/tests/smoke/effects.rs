@@ -1,0 +1,36 @@
+//! Commands say who gains and who loses access.
+
+use selvedge_e2e::shop::Shop;
+use selvedge_e2e::{said, text};
+
+#[test]
+fn diff_members_deletions_and_rollbacks_say_who_gains_and_loses() {
+    let Shop { deployment, .. } = Shop::prepare(1);
+    let file = deployment.path("change.yaml");
+    let diff = |policy: &str, option: &str| {
+        std::fs::write(&file, format!("{{kind: Policy, name: p, {policy}}}")).unwrap();
+        let output = deployment.run(&["diff", "-f", text(&file), option]);
+        (output.status.code(), said(&output))
+    };
+    let (code, output) =
+        diff("allow: {users: [ann@test.example, bob@test.example], segments: [shop]}", "--fail-on-gain");
+    assert!(code == Some(1) && output.contains("1 user gains shop (policy `p`): bob@test.example"), "{output}");
+    let (code, output) = diff("deny: {groups: [sales]}", "--fail-on-gain");
+    assert!(code == Some(0) && output.contains("1 user loses shop (denied by `p`): ann@test.example"), "{output}");
+    let (code, output) = diff("deny: {groups: [sales]}", "--json");
+    assert!(code == Some(1) && output.contains(r#""direction""#), "{output}");
+
+    deployment.ok(&["group", "create", "temps"]);
+    deployment.apply_lines("{kind: Policy, name: no, deny: {groups: [temps]}}");
+    let revision = deployment.json(&["get", "--json"])["revision"].to_string();
+    let says = |words: &str, expected: &str| {
+        let output = deployment.says(words);
+        assert!(output.contains(expected), "{words}: {output}");
+    };
+    says("group add-member temps ann@test.example", "1 user loses shop (denied by `no`; group `temps`)");
+    says(
+        &format!("revision rollback {revision} --dry-run"),
+        "1 user gains shop (no longer denied by `no`; group `temps`)",
+    );
+    says("policy delete no", "1 user gains shop (no longer denied by `no`)");
+}
