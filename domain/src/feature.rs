@@ -27,6 +27,8 @@ features! {
         Demotion,
         /// When a directory renames a user, whoever gets the old name also gets the restrictions on it.
         NameHandover,
+        /// A lead cannot redirect a published application, and a temporary administrator cannot extend a lead.
+        LeadLimits,
     }
     4 => {
         /// An audit record of a change has the row as it was before.

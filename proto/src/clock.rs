@@ -10,7 +10,7 @@ pub use crate::os::since_boot;
 static BOOT_ID: LazyLock<u64> = LazyLock::new(|| {
     let mut own = [0; 16];
     aws_lc_rs::rand::fill(&mut own).expect("the system has randomness");
-    let id = std::fs::read("/proc/sys/kernel/random/boot_id").ok().filter(|id| !id.is_empty());
+    let id = crate::os::boot_id();
     crate::identity::sha256(id.as_deref().unwrap_or(&own)).first_chunk().copied().map_or(0, u64::from_be_bytes)
 });
 

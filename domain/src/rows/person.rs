@@ -194,7 +194,7 @@ impl Row for User {
 /// `externalId` is disabled too. An end date is passed on in the same way.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Bar {
-    /// ID that the user had.
+    /// ID that the user had; another if the user was only renamed.
     #[prost(message, optional, tag = "1")]
     pub id: Option<Id>,
     /// Directory.

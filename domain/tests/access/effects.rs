@@ -59,9 +59,8 @@ pub fn violation(before: &State, after: &State, policies: &PolicyIndex) -> Optio
                 Target::Delegation(_) => role == AdminRole::Lead.name(),
                 other => *other == Target::Role(role.to_owned()),
             };
-            if let Some(role) = roles
-                .iter()
-                .find(|role| reported(Principal::User(user), direction, &|it| is_role(role, it)).is_none())
+            if let Some(role) =
+                roles.iter().find(|role| reported(Principal::User(user), direction, &|it| is_role(role, it)).is_none())
             {
                 return Some(format!("{direction:?} of the role {role:?} by user {user} is not reported"));
             }

@@ -227,6 +227,40 @@ fn a_rollback_keeps_a_former_leads_policy_within_its_group() {
 }
 
 #[test]
+fn a_lead_cannot_redirect_a_published_application() {
+    let mut team = Team::new();
+    team.admin(put("{kind: PortalGroup, name: apps, hostname: apps.example.com}"));
+    team.admin(put("{kind: WebApplication, name: db, hostname: db.example.com, portal_group: apps, segment: db}"));
+    assert!(!team.lead_can(put(&segment("db", "hosts: [alias.pay.test]", 443))));
+    assert!(!team.lead_can(put(&segment("db", "hosts: [db.pay.test]", 8443))));
+    assert!(team.lead_can(put(&segment("db", "hosts: [db.pay.test]", 443).replace('}', ", idle_timeout_s: 60}"))));
+}
+
+#[test]
+fn a_temporary_administrator_cannot_remove_a_leads_end_date() {
+    let mut team = Team::new();
+    let admins = GroupFields { display_name: "admins".into(), members: vec![team.bob], ..Default::default() };
+    let group = team.replica.done(team.replica.directory(), Body::CreateGroup(admins))[0];
+    team.admin(Body::SetGroupRole(SetGroupRole { group, role: AdminRole::Admin as i32 }));
+    let end = |user, expires_ms| Body::SetEndDate(SetEndDate { user, expires_ms, ..Default::default() });
+    let date_ms = team.replica.now_ms + 3_600_000;
+    team.admin(end(team.ann, date_ms));
+    team.admin(end(team.bob, date_ms));
+    let login = LogIn {
+        directory: team.replica.directory().id.unwrap(),
+        subject: "bob".into(),
+        login_ms: team.replica.now_ms,
+        method: "oidc".into(),
+        name: "laptop".into(),
+        on: Some(LogInOn::Api(vec![43; 32])),
+        ..Default::default()
+    };
+    let bob = Actor::login(*team.replica.done(Actor::BROKER, Body::LogIn(login)).last().unwrap());
+    assert_eq!(team.replica.refused(bob.clone(), end(team.ann, 0)), RejectedCode::Forbidden);
+    team.replica.done(bob, end(team.ann, date_ms - 1_000));
+}
+
+#[test]
 fn a_restore_removes_all_leads() {
     let mut team = Team::new();
     assert!(team.ann_leads());

@@ -112,8 +112,10 @@ async fn synchronise(
         never = keep_disabling(client, config, &leavers) => match never {},
     }
     match unreadable(&listing) {
-        // A held run stays held, so that it can be confirmed.
-        Some(error) if run.outcome == SyncOutcome::Held => run.warnings.insert(0, error.to_string()),
+        // A held run stays held, so that it can be confirmed. Only an applied run records a new scope.
+        Some(error) if run.outcome == SyncOutcome::Held || scope != state.scope => {
+            run.warnings.insert(0, error.to_string())
+        }
         Some(error) => return Err(error),
         None => {}
     }

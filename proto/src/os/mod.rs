@@ -26,6 +26,12 @@ pub use files::{
 };
 pub use probes::{congestion_controls, is_unreachable, quiet_for, retransmissions, use_bbr};
 
+/// Bytes that differ after each reboot, if the system has them.
+pub(crate) fn boot_id() -> Option<Vec<u8>> {
+    let id = cfg!(target_os = "linux").then(|| std::fs::read("/proc/sys/kernel/random/boot_id"))?;
+    id.ok().filter(|id| !id.is_empty())
+}
+
 /// Returns true if this process may need the user's permission to reach the local network, as on macOS 15 unless it is root.
 pub(crate) fn needs_local_network_permission() -> bool {
     #[cfg(target_os = "macos")]

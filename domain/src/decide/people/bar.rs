@@ -94,8 +94,8 @@ fn highest(roles: impl IntoIterator<Item = AdminRole>) -> AdminRole {
     RANKS.into_iter().find(|rank| roles.contains(rank)).unwrap_or_default()
 }
 
-/// Keeps the bar of a user whom the directory deletes or renames.
-pub(crate) fn keep(draft: &mut Draft, user: &User) {
+/// Keeps the bar of a user whom the directory deletes or renames, under this ID.
+pub(crate) fn keep(draft: &mut Draft, user: &User, id: Id) {
     // An administrator who deletes a user could also remove the date.
     let expires_ms = if draft.actor.kind == ActorKind::Directory { user.expires_ms } else { 0 };
     let is_only_date = !user.disabled;
@@ -107,9 +107,9 @@ pub(crate) fn keep(draft: &mut Draft, user: &User) {
             && (bar.expires_ms, bar.is_only_date) == (expires_ms, is_only_date)
     };
     if !draft.state.bars_on(user).iter().any(is_same) {
-        let User { id, directory, user_name, external_id, disabled_by, .. } = user.clone();
+        let User { directory, user_name, external_id, disabled_by, .. } = user.clone();
         draft.put_quiet(&Bar {
-            id,
+            id: Some(id),
             directory: directory.unwrap_or_default(),
             user_name,
             external_id,

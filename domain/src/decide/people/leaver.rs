@@ -136,6 +136,11 @@ fn gives_role(state: &State, envelope: &Envelope) -> bool {
             change.group.is_some_and(|id| state.is_privileged_group(id))
         }
         Some(Event::UserPut(user)) if extends_role(state, &decoded(before), user) => true,
+        Some(Event::UserPut(user))
+            if is_later(user.expires_ms, decoded::<User>(before).expires_ms) && state.supports(Feature::LeadLimits) =>
+        {
+            has_role(state, user.id())
+        }
         Some(Event::UserPut(user)) if user.is_enabled() => {
             // With another name or ID, somebody else signs in as this user.
             let old = decoded::<User>(before);

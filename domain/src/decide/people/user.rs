@@ -90,7 +90,9 @@ pub(crate) fn update(
     let is_renamed = user.user_name != fields.user_name;
     // A sync moves a leaver aside when an account is recreated, where other directories delete the user.
     if is_renamed && draft.actor.kind == ActorKind::Directory && draft.state.supports(Feature::NameHandover) {
-        keep_restrictions(draft, &user);
+        // The user keeps their ID, so the bar takes that of the next event, which creates nothing.
+        bar::keep(draft, &user, draft.next_id());
+        user_list::remember_name(draft, &user);
     }
     let mut changed = releases || user.active != fields.active;
     user.active = fields.active;
@@ -137,16 +139,11 @@ pub(crate) fn delete(draft: &mut Draft, id: Id, version: Option<u64>) -> Result<
 }
 
 pub(crate) fn remove(draft: &mut Draft, user: User) {
-    keep_restrictions(draft, &user);
+    bar::keep(draft, &user, user.id());
+    user_list::remember_name(draft, &user);
     let (id, name) = (user.id(), user.user_name);
     draft.emit(Event::Deleted(Deleted { table: Table::User as u32, id: Some(id), name: name.clone() }));
     reference::deleted(draft, "User", id, user.directory, &name);
-}
-
-/// Before a user gives up their name.
-fn keep_restrictions(draft: &mut Draft, user: &User) {
-    bar::keep(draft, user);
-    user_list::remember_name(draft, user);
 }
 
 fn owned(draft: &Draft, directory: Id, id: Id) -> Result<User, Rejected> {

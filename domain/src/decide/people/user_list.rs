@@ -137,7 +137,15 @@ pub(crate) fn remember_name(draft: &mut Draft, user: &User) {
     let lists: Vec<Group> = draft.state.groups_of(user).filter(|group| group.directory.is_none()).collect();
     let names = reference::names_of(draft.state, user.directory, &user.user_name);
     for mut list in lists {
-        for listed in list.users.iter_mut().filter(|listed| listed.id == user.id) {
+        // An earlier name that somebody else has now must go on denying them.
+        let has_successor = |listed: &Reference| {
+            listed.directory.is_some()
+                && draft.state.supports(Feature::NameHandover)
+                && reference::found(draft.state, listed, || true)
+                    .or_else(|| draft.state.user_id_named(listed.awaited()).ok())
+                    .is_some_and(|id| id != user.id())
+        };
+        for listed in list.users.iter_mut().filter(|listed| listed.id == user.id && !has_successor(listed)) {
             listed.directory = user.directory;
             if !names.iter().any(|name| IndexKey::name(name) == IndexKey::name(&listed.name)) {
                 listed.last_name.clone_from(&user.user_name);

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::Feature;
 use crate::command::{Rejected, RejectedCode};
 use crate::policy::{Effects, is_there};
 use crate::rows::{Group, Policy, Reference, Revision, Row};
@@ -60,7 +61,19 @@ impl Rollback {
 
     /// The users of a list; none if it did not exist then.
     pub fn list(&self, now: &State, name: &str) -> Option<Vec<Reference>> {
-        self.references(now, name, |group: Group| group.users)
+        let mut users = self.references(now, name, |group: Group| group.users)?;
+        // A name that a member has given up since goes on denying whoever has it now.
+        let current = now.find::<Group>(IndexKey::name(name)).filter(|_| now.supports(Feature::NameHandover));
+        let renamed =
+            current.into_iter().flat_map(|it| it.users).filter(|it| it.directory.is_some() && is_there(now, it));
+        let renamed = BTreeMap::from_iter(renamed.map(|it| (it.id, it)));
+        for listed in &mut users {
+            if let Some(later) = renamed.get(&listed.id) {
+                listed.directory = later.directory;
+                listed.last_name = later.awaited().to_owned();
+            }
+        }
+        Some(users)
     }
 
     /// The references of a row as they were, with what later revisions learnt about them: whom a name was bound to

@@ -10,7 +10,7 @@ use super::peers::Question;
 use super::{Cause, Certainty, Direction, Effect, Target, at_each_date};
 use crate::policy::entitlement::{can_vary, claims_vary_for_workloads, settled};
 use crate::policy::evaluate::{Subject, judged};
-use crate::policy::index::{Loaded, bound, reads_name};
+use crate::policy::index::{Loaded, Scope, bound, reads_name};
 use crate::policy::template::{Tags, conjuncts};
 use crate::policy::{Context, Fact, Principal, Reason, Request, Verdict, profiles};
 use crate::rows::{Posture, Reference, Segment, User, WebApplication};
@@ -40,7 +40,10 @@ struct Access {
 pub(super) fn compare(question: &Question<'_>, principal: Principal, settled: &mut Settled) -> Vec<Effect> {
     let users = question.sides.iter().filter_map(|it| it.state.by_id::<User>(principal.id()));
     let of_user = users.flat_map(|it| it.membership_ends.into_iter().map(|end| end.expires_ms).chain([it.expires_ms]));
-    let end_dates = of_user.chain(question.policies.values().map(|it| it.row.expires_ms));
+    let is_another = |scope: &Scope| matches!(scope, Scope::Entity(id, "User" | "Workload") if *id != principal.id());
+    let dated =
+        question.policies.values().filter(|it| it.row.expires_ms != 0 && !it.principals().iter().all(is_another));
+    let end_dates = of_user.chain(dated.map(|it| it.row.expires_ms));
     at_each_date(question.now_ms, end_dates, |at_ms| {
         let both = [0, 1].map(|at| access(question, at, principal, at_ms, settled));
         let effect = |(direction, lacking, having): (_, usize, usize)| {

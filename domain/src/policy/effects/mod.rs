@@ -28,8 +28,6 @@ use concerned::Concerned;
 
 /// Principals that are examined between two looks at the clock.
 const BATCH: usize = 1_024;
-/// Future end dates at which one principal's access is compared again; the earliest count.
-const END_DATES_MAX: usize = 16;
 
 /// A state with its indexes.
 pub struct IndexedState<'a> {
@@ -189,7 +187,7 @@ fn at_each_date(
 ) -> Vec<Effect> {
     let future = BTreeSet::from_iter(end_dates.filter(|at_ms| *at_ms > now_ms));
     let mut found = compare_at(now_ms);
-    for at_ms in future.into_iter().take(END_DATES_MAX) {
+    for at_ms in future {
         for effect in compare_at(at_ms) {
             if !found.iter().any(|it| (it.direction, &it.target) == (effect.direction, &effect.target)) {
                 found.push(Effect { from_ms: Some(at_ms), ..effect });

@@ -1,5 +1,7 @@
 //! Holds the changes that look like a mistake until an administrator confirms them.
 
+use std::collections::BTreeSet;
+
 use selvedge_types::sha256;
 
 use super::doubts::{Doubts, Effect, Effects, is_mass_removal};
@@ -50,10 +52,8 @@ impl Held {
         for (at, group) in plan.groups.iter().enumerate().filter(|(_, group)| !group.remove.is_empty()) {
             let effects = || group.remove.iter().map(|user| (&plan.users[*user], effects.get(user)));
             let name = group.name().to_owned();
-            // A loss may hide a gain, if it is held and this is not. A disabled user may be enabled again.
-            let may_lift_deny = || {
-                effects().any(|(_, it)| it == Some(&Effect::Gain) || (group.is_denied && it != Some(&Effect::Nothing)))
-            };
+            // A deny without an effect can still matter, if the loss of a permit is held or a member gets one.
+            let may_lift_deny = || group.is_denied || effects().any(|(_, it)| it == Some(&Effect::Gain));
             let has_effect = || effects().any(|(user, it)| user.is_guarded() && it != Some(&Effect::Nothing));
             let reason = if doubts.vanished.contains(&at) && may_lift_deny() {
                 held.withheld.activations = true;
@@ -68,16 +68,18 @@ impl Held {
             held.reasons.push(reason);
             held.withheld.groups.extend(group.stored.map(|it| it.revision.id));
         }
-        let is_group_held = !held.reasons.is_empty();
+        // The broker has judged the doubtful removals together, and without the additions.
+        let is_other_held = !held.reasons.is_empty();
+        let joining = BTreeSet::from_iter(plan.groups.iter().flat_map(|group| &group.add));
         for path in doubts.attributes {
             let mut users = plan
                 .users
                 .iter()
                 .enumerate()
                 .filter(|(_, it)| it.is_active() && it.lost_attributes().any(|it| it == path));
-            let may_gain =
-                |effect| effect != Some(&Effect::Nothing) && (is_group_held || effect != Some(&Effect::Loss));
-            if users.any(|(at, _)| may_gain(effects.get(&at))) {
+            if users.any(|(at, _)| {
+                is_other_held || joining.contains(&at) || effects.get(&at).is_none_or(|it| *it == Effect::Gain)
+            }) {
                 held.reasons.push(Hold::VanishedAttribute(path));
                 held.withheld.attributes.insert(path);
                 held.withheld.activations = true;
@@ -167,6 +169,9 @@ pub(crate) fn digest(plan: &Plan<'_>, scope: &str, held: Option<&Held>) -> Strin
             push(format!("{} {}", user.revision.id, group.revision.id));
         }
     }
-    withheld.attributes.iter().for_each(|path| push((*path).to_owned()));
+    for (user, stored) in plan.users.iter().filter_map(|user| Some((user, user.stored?))) {
+        let lost = user.lost_attributes().filter(|path| withheld.attributes.contains(path));
+        lost.for_each(|path| push(format!("{} {path}", stored.revision.id)));
+    }
     hex::encode(&hash[..16])
 }

@@ -306,8 +306,7 @@ fn a_vanished_group_is_held_if_that_may_give_access() {
     let mut listing = teams([&[], &[1], &[0], &[]]);
     listing.groups.retain(|group| group.name != "x");
     listing.users.push(user("new", "cat"));
-    assert!(held(&stored, &listing, Some(Effect::Nothing)).is_none());
-    for effect in [Some(Effect::Gain), None] {
+    for effect in [Some(Effect::Gain), Some(Effect::Nothing), None] {
         let held = held(&stored, &listing, effect).unwrap();
         assert_eq!(held.reasons, [Hold::VanishedGroup("x".into())]);
         let expected = ["create user `cat`", "remove `u0` from group `a`"];

@@ -13,11 +13,11 @@ use crate::decide::Draft;
 use crate::decide::policy::publish::used_among;
 use crate::decide::policy::rollback::Rollback;
 use crate::limits::DELEGATED_OBJECTS_MAX;
-use crate::rows::{Policy, Segment, SegmentGroup};
+use crate::rows::{Policy, Segment, SegmentGroup, WebApplication};
 use crate::scope::Scope;
 use crate::spec::{self, Action, Key, Kind, Object};
 use crate::state::{IndexKey, Table};
-use crate::{Id, Permission, Rejected, RejectedCode, State};
+use crate::{Feature, Id, Permission, Rejected, RejectedCode, State};
 
 /// A lead's transaction that has begun.
 pub(crate) struct Transaction {
@@ -57,6 +57,17 @@ impl Transaction {
         }
         let deleted = Vec::from_iter(changed.iter().filter(|(_, [_, new])| new.is_none()).map(|(id, _)| *id));
         let used_by_others = used_among(after, &deleted, |policy| policy.scope.is_none());
+        let published = LazyCell::new(|| {
+            let mut all = BTreeMap::<Id, Vec<WebApplication>>::new();
+            after.rows::<WebApplication>().for_each(|row| all.entry(row.segment).or_default().push(row));
+            all
+        });
+        let redirects = |old: &Segment, new: &Segment| {
+            let moves = |it: &WebApplication| {
+                old.connector_groups != new.connector_groups || it.endpoint(&self.before) != it.endpoint(after)
+            };
+            after.supports(Feature::LeadLimits) && published.get(&old.id()).is_some_and(|all| all.iter().any(moves))
+        };
         let mut allotments = BTreeMap::new();
         let mut restrictions = BTreeMap::new();
         for [old, new] in changed.values().map(|sides| sides.each_ref().map(Option::as_ref)) {
@@ -73,6 +84,8 @@ impl Transaction {
                     check_is_within(delegation, allotted, new).map_err(refused)?;
                     if changes_check(old, new) {
                         Some("leads cannot change `check`, or the hosts and ports that it is sent to")
+                    } else if old.is_some_and(|old| redirects(old, new)) {
+                        Some("an administrator has published it at a portal, so leads cannot change where that leads")
                     } else if changes_offline_access(old, new) {
                         Some("leads cannot change `offline_for`, or the hosts, ports and connectors that it covers")
                     } else {
