@@ -624,7 +624,7 @@ fn fail(edge: &Arc<Edge>, fatal: selvedge_cluster::Fatal) -> Error {
     tracing::error!(code = fatal.code(), %fatal, "fatal error; stopping this broker");
     // The disk may be what hangs.
     let edge = edge.clone();
-    let (done, finished) = std::sync::mpsc::channel();
+    let (done, finished) = std::sync::mpsc::sync_channel(1);
     std::thread::spawn(move || {
         edge.forfeit_offline();
         done.send(())
