@@ -30,6 +30,8 @@ use super::{Entry, Role, instances, parked, reports, session_id, spares};
 
 /// Longest time for opening the application and the hop, whatever deadline the broker sets.
 const READY_MAX: Duration = Duration::from_secs(2);
+/// Less than a broker waits for the answer to a `Dial`.
+const COMPARE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest wait for a new broker to be listed: the broker that requests the session may give up after 500 ms.
 const LISTED_WAIT: Duration = Duration::from_millis(400);
 
@@ -143,7 +145,11 @@ async fn continue_session(role: &Role, link: &Link, request: &Request, leg: &Leg
         role.spares.unstarted.bar(&request.presenter, request.session as u64);
     }
     let answer = match &ready {
-        Ok((held, ..)) => DialAnswer { address: held.address(), taken: Some(held.taken()), ..answer },
+        Ok((held, ..)) => {
+            let address = held.address();
+            let elsewhere = elsewhere(role, request, &address).await;
+            DialAnswer { address, elsewhere, taken: Some(held.taken()), ..answer }
+        }
         Err(code) => DialAnswer { code: *code as u32, ..answer },
     };
     // Fails only if the stream has ended.
@@ -201,6 +207,8 @@ pub(super) struct Request {
     is_on_internet: bool,
     /// The networks that the host must resolve to; any if empty.
     confined_to: Vec<IpNet>,
+    /// Names that the broker wants compared with the address of the application.
+    compare: Vec<String>,
     /// The address of the user or workload; released brokers send none.
     source: Option<IpAddr>,
     /// Who keeps one instance, if the application is balanced.
@@ -239,6 +247,7 @@ impl Request {
                 .map(|text| text.parse::<IpNet>())
                 .collect::<Result<_, _>>()
                 .map_err(|_| "confined_to")?,
+            compare: dial.compare,
             source: dial.source.parse().ok(),
             // All anonymous callers of an application are one principal.
             balanced_for: dial.balance.then_some(if dial.principal.starts_with("anonymous/") {
@@ -291,7 +300,9 @@ async fn join(role: &Role, link: &Link, request: &Request, entry: &Entry, counts
     }
     let address = entry.address.get().map(|address| address.ip().to_string()).unwrap_or_default();
     let taken = request.leg.as_ref().map(|_| LegTaken::default());
-    let answer = DialAnswer { session, app_rtt_us, address: address.clone(), taken, ..DialAnswer::default() };
+    let elsewhere = elsewhere(role, request, &address).await;
+    let answer =
+        DialAnswer { session, app_rtt_us, address: address.clone(), elsewhere, taken, ..DialAnswer::default() };
     // Fails only if the stream has ended.
     let _ = link.send(from_end::Message::DialAnswer(answer)).await;
     let is_expected = |frame: &Frame| matches!(frame, Frame::Start(start) if request.agrees_with(start));
@@ -324,6 +335,21 @@ async fn join(role: &Role, link: &Link, request: &Request, entry: &Entry, counts
     debug!(%ended, "resetting both sides");
     dial::reset_on_close(hop.get_ref().0.tcp());
     Outcome::Ended(if matches!(ended, Ended::Cut) { entry.cut_code() } else { ended.code() })
+}
+
+/// Of the names that the broker wants compared, those that resolve in time, and not to the session's address.
+async fn elsewhere(role: &Role, request: &Request, address: &str) -> Vec<String> {
+    let Ok(own) = address.parse::<IpAddr>() else { return Vec::new() };
+    let differs = async |name: &String| {
+        let host = Host::parse(name).ok()?;
+        let found = timeout(COMPARE_TIMEOUT, role.resolve(&host, request.port)).await.ok()?.ok()?;
+        let differs = !found.is_empty() && found.iter().all(|it| it.ip().to_canonical() != own.to_canonical());
+        differs.then(|| name.clone())
+    };
+    if request.compare.is_empty() {
+        return Vec::new();
+    }
+    Box::pin(futures::future::join_all(request.compare.iter().map(differs))).await.into_iter().flatten().collect()
 }
 
 /// Checks the allow list, then opens the application and the hop at the same time.

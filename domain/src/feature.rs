@@ -29,6 +29,16 @@ features! {
         NameHandover,
         /// A lead cannot redirect a published application, and a temporary administrator cannot extend a lead.
         LeadLimits,
+        /// Every group that was created here lists its members in its row, and has a history.
+        OneGroupKind,
+        /// A policy stays a lead's while an administrator's file says so.
+        LeadOwnership,
+        /// An administrator's deny of a delegated application covers the other names of its servers.
+        AliasDenies,
+        /// Policy tests follow a user who is renamed.
+        TestsFollowUsers,
+        /// Policies are analysed as trees, not searched as text.
+        TypedConditions,
     }
     4 => {
         /// An audit record of a change has the row as it was before.

@@ -101,6 +101,8 @@ pub const SCIM_BYTES_MAX: usize = 64 * 1024;
 pub const MEMBERS_CHANGE_MAX: usize = 100_000;
 /// Users of a group that administrators define.
 pub const LISTED_USERS_MAX: usize = 10_000;
+/// The same from cluster version 5, which lists the members of every group that was created here.
+pub const GROUP_USERS_MAX: usize = 100_000;
 /// Users in one row of a group's members.
 pub const MEMBERS_ROW_MAX: usize = 1_024;
 /// How long an approval lasts if nobody says otherwise, in milliseconds.

@@ -16,12 +16,14 @@ pub fn keys(objects: &[Object]) -> Vec<Key> {
     objects.iter().filter(|object| !object.is_published()).map(Object::key).collect()
 }
 
-/// Narrows such keys to the caller's own: a lead prunes only their scope, and an administrator nothing that is delegated.
+/// Narrows such keys to the caller's own: a lead prunes only their scope, and an administrator nothing that is delegated
+/// or has `prune: false`.
 pub fn for_scope(state: &State, scope: Option<&Scope>, mut keys: Vec<Key>) -> Vec<Key> {
     let delegated = Scope::all(state);
     keys.retain(|key| match scope {
         Some(scope) => scope.manages(state, key),
         None if key.kind == Kind::SegmentGroup => !delegated.shows(state, key),
+        None if key.kind == Kind::Group => !state.listed_group(&key.name).is_some_and(|group| group.is_kept),
         None => !delegated.manages(state, key),
     });
     keys

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::rows::{Delegation, Group, Login, Policy, Segment, User};
-use crate::spec::{Key, Kind};
+use crate::rows::{Delegation, Group, Login, Policy, Segment, SegmentGroup, User};
+use crate::spec::{Key, Kind, Object};
 use crate::state::{IndexKey, Shared, Table};
 use crate::{Actor, Id, Permission, Rejected, State};
 
@@ -54,6 +54,11 @@ impl Scope {
         }
     }
 
+    /// The value of `delegated_to` for a segment: the name of its delegated group, or empty.
+    pub fn group_name_of(&self, state: &State, segment: &Segment) -> String {
+        state.delegated_to(self.delegation_of(segment).map(|it| it.segment_group))
+    }
+
     /// The scopes of all leads together.
     pub fn all(state: &State) -> Self {
         Self { delegations: state.rows().collect() }
@@ -82,6 +87,26 @@ impl State {
         let delegations = BTreeSet::from_iter(ids).into_iter().filter_map(|id| self.by_id::<Delegation>(id));
         let delegations = Vec::from_iter(delegations.filter(|it| leads.iter().any(|lead| it.names(*lead))));
         (!delegations.is_empty()).then_some(Scope { delegations })
+    }
+
+    /// The value of `delegated_to` for a segment group; empty for none.
+    pub fn delegated_to(&self, group: Option<Id>) -> String {
+        group.and_then(|id| self.by_id::<SegmentGroup>(id)).map_or_else(String::new, |row| row.name)
+    }
+
+    /// Prepares an administrator's objects for `apply`. Removes those that their leads have deleted since they were
+    /// exported, and returns their keys.
+    pub fn drop_deleted_by_leads(&self, objects: &mut Vec<Object>) -> Vec<Key> {
+        let delegated = Scope::all(self);
+        let is_deleted = |object: &mut Object| {
+            let table = if matches!(object, Object::Policy(_)) { Table::Policy } else { Table::Segment };
+            let group = object.delegated_to_mut().filter(|name| !name.is_empty()).cloned();
+            let exists = |key: Key| self.find_id(table, &IndexKey::name(&key.name)).is_some();
+            group.is_some_and(|name| delegated.shows(self, &Key { kind: Kind::SegmentGroup, name }))
+                && !exists(object.key())
+                && !object.renamed_from().is_some_and(exists)
+        };
+        objects.extract_if(.., is_deleted).map(|object| object.key()).collect()
     }
 
     /// Returns true if the members of a group are leads.

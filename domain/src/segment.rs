@@ -119,6 +119,8 @@ struct Lookup {
     prefixes_v6: BTreeSet<u8>,
     /// Each zone, and whether it is set to `pass`.
     zones: BTreeMap<String, bool>,
+    /// The delegated segments that have host names, with those.
+    delegated: Vec<(usize, Vec<Pattern>)>,
 }
 
 #[derive(Clone, Debug)]
@@ -170,6 +172,9 @@ impl Lookup {
                     self.networks.entry(network).or_default().push(at);
                 }
             }
+        }
+        if !segment.confined_to.is_empty() && !segment.hosts.is_empty() {
+            self.delegated.push((at, segment.hosts.iter().filter_map(|host| Pattern::parse(host).ok()).collect()));
         }
         self.segments.push(Entry {
             id: segment.id(),
@@ -245,6 +250,24 @@ impl SegmentIndex {
     pub fn covering_any_address(&self, endpoint: &Endpoint, matched: &[Matched]) -> Vec<Matched> {
         let levels = self.lookup.networks.iter().map(|(network, level)| (network.to_string(), &level[..]));
         self.covering_in(levels.collect(), endpoint, matched, false)
+    }
+
+    /// The segments with the same allotment as `own` and with the endpoint's port, each with its host names. Only those
+    /// that are `chosen` by their ID or that of one of their groups.
+    pub(crate) fn siblings(
+        &self,
+        own: &Matched,
+        endpoint: &Endpoint,
+        chosen: impl Fn(Id) -> bool,
+    ) -> Vec<(Matched, &[Pattern])> {
+        let entries = self.lookup.delegated.iter().map(|(at, hosts)| (&self.lookup.segments[*at], &hosts[..]));
+        let is_sibling = |entry: &Entry| {
+            entry.confined_to == own.confined_to
+                && entry.has_port(endpoint.transport, endpoint.port)
+                && entry.groups.iter().chain([&entry.id]).any(|id| chosen(*id))
+        };
+        let siblings = entries.filter(|(entry, _)| is_sibling(entry));
+        siblings.map(|(entry, hosts)| (entry.matched_by(crate::policy::SAME_SERVER.to_owned()), hosts)).collect()
     }
 
     fn covering_in(

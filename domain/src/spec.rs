@@ -111,6 +111,8 @@ impl Object {
             }
             Self::PortalGroup(it) => !it.region.is_empty(),
             Self::Region(it) => !it.audit_boundary.is_empty(),
+            Self::Group(it) => it.prune.is_some(),
+            Self::Policy(it) => !it.delegated_to.is_empty(),
             _ => false,
         }
     }
@@ -150,6 +152,28 @@ impl Object {
             Self::Delegation(o) => (Kind::Delegation, &o.name),
         };
         Key { kind, name: name.clone() }
+    }
+
+    /// The field `delegated_to`, if this kind has it.
+    pub fn delegated_to_mut(&mut self) -> Option<&mut String> {
+        match self {
+            Self::Policy(it) => Some(&mut it.delegated_to),
+            Self::Segment(it) => Some(&mut it.delegated_to),
+            _ => None,
+        }
+    }
+
+    /// Takes from the stored object the fields that keep their values if a file omits them, for comparing the two.
+    #[must_use]
+    pub fn with_omitted(mut self, stored: Option<&Self>) -> Self {
+        match (&mut self, stored) {
+            (Self::Group(new), Some(Self::Group(old))) => new.prune = new.prune.or(old.prune),
+            (Self::Segment(new), Some(Self::Segment(old))) if new.groups == old.groups => {
+                new.delegated_to.clone_from(&old.delegated_to);
+            }
+            _ => {}
+        }
+        self
     }
 
     /// Returns true for a segment that a join rule publishes. `apply` and pruning leave it alone.
@@ -318,6 +342,10 @@ pub struct Group {
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(btree_map = "string, string", tag = "40")]
     pub expires: BTreeMap<String, String>,
+    /// With `false`, `apply --prune` never deletes it. If omitted, it stays as it is.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(bool, optional, tag = "41")]
+    pub prune: Option<bool>,
 }
 
 /// An application: the hosts, networks and ports that policies grant access to.
@@ -418,6 +446,11 @@ pub struct Segment {
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(string, tag = "17")]
     pub published_by: String,
+    /// Set by `get`: the application group whose team leads manage this application. An administrator's `apply` does
+    /// not bring it back once they have deleted it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(string, tag = "26")]
+    pub delegated_to: String,
 }
 
 /// When connectors run health checks on an application. An application that is not checked counts as available.
@@ -488,4 +521,9 @@ pub struct Policy {
     #[serde(default, deserialize_with = "rule::date", skip_serializing_if = "is_default")]
     #[prost(string, tag = "40")]
     pub expires: String,
+    /// The application group whose team leads own this policy. An administrator's `apply` does not bring it back once
+    /// they have deleted it. Without this field, a policy that an administrator changes becomes the administrators'.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(string, tag = "41")]
+    pub delegated_to: String,
 }

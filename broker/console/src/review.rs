@@ -401,7 +401,10 @@ async fn examined(visitor: &Visitor, draft: &Draft) -> Result<(u64, Review), Ref
         let texts = match (one.change.as_str(), with_key(&objects, &key)) {
             ("deleted", _) => (with_key(&before, &key), None),
             ("created", after) => (None, after),
-            ("changed", Some(after)) => (with_key(&before, &renamed.unwrap_or(key)), Some(after)),
+            ("changed", Some(after)) => {
+                let stored = with_key(&before, &renamed.unwrap_or(key));
+                (stored.clone(), Some(after.with_omitted(stored.as_ref())))
+            }
             _ => (None, None),
         };
         Some(Difference::new(one, texts.0, texts.1))

@@ -103,7 +103,9 @@ pub fn row(event: &Event) -> Value {
         Event::GroupPut(r) => json!({
             "id": id(r.id), "number": r.number, "directory": id(r.directory), "display_name": r.display_name,
             "external_id": r.external_id, "version": r.version, "created_ms": r.created_ms, "modified_ms": r.modified_ms,
-            "role": r.role().name(), "pushed": r.is_pushed(), "disabled": r.disabled, "users": r.users.iter().map(|user| &user.name).collect::<Vec<_>>(),
+            "role": r.role().name(), "pushed": r.is_pushed(), "prune": r.directory.is_none() && !r.is_kept, "disabled": r.disabled,
+            // Invited groups can be very large, and each membership has a change of its own.
+            "users": r.users.iter().filter(|_| !r.is_local).map(|user| &user.name).collect::<Vec<_>>(),
             "expires": BTreeMap::from_iter(
                 r.users.iter().filter(|it| it.expires_ms != 0).map(|it| (&it.name, crate::end_date::text(it.expires_ms)))
             ),

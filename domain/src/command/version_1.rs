@@ -519,9 +519,9 @@ structs! {
         absolute_timeout_s: u32,
     } + {
         health_checks, check, balance, weights, owners, internet, hold_s, regions, preferred_regions, published_by,
-        renamed_from, disabled, offline_for
+        renamed_from, disabled, offline_for, delegated_to
     }
-    Policy { name: String, cedar: String, simulate: bool } + { allow, deny, tests, expires }
+    Policy { name: String, cedar: String, simulate: bool } + { allow, deny, tests, expires, delegated_to }
     Receiver { name: String, address: String, tls_ca: String, tls_name: String } + {
         protocol, format, tls, tls_certificate, tls_key, framing, token, path, hec, topic, user, password, sasl, lss,
         filter, drop, hash, start, headers

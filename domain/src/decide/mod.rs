@@ -6,6 +6,7 @@
 
 pub(crate) mod audit;
 pub(crate) mod cluster;
+pub(crate) mod legacy;
 pub(crate) mod machines;
 pub(crate) mod people;
 pub(crate) mod policy;

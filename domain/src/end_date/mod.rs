@@ -114,7 +114,8 @@ impl Policy {
 impl State {
     /// The end dates of a group's members, by their names in files.
     pub fn member_end_dates(&self, group: &Group) -> BTreeMap<String, String> {
-        let Some(local) = self.local_directory().filter(|local| local.id == group.directory) else {
+        let Some(local) = self.local_directory().filter(|local| local.id == group.directory && !self.has_list(group))
+        else {
             let dated = group.users.iter().filter(|listed| listed.expires_ms != 0);
             return dated.map(|listed| (crate::policy::name_now(self, listed), text(listed.expires_ms))).collect();
         };

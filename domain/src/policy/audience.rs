@@ -12,7 +12,7 @@ use crate::decide::policy::delegation::destinations::{DestinationSet, Destinatio
 use crate::event::Event;
 use crate::id::Id;
 use crate::name::{Host, Pattern};
-use crate::rows::{Group, Policy, Revision, Segment};
+use crate::rows::{Policy, Revision, Segment};
 use crate::segment::SegmentIndex;
 use crate::state::{State, Table, decoded};
 
@@ -139,7 +139,7 @@ impl Edits {
 }
 
 fn is_list(state: &State, scope: &Scope) -> bool {
-    matches!(scope, Scope::Entity(id, "Group") if state.by_id::<Group>(*id).is_none_or(|row| row.directory.is_none()))
+    matches!(scope, Scope::Entity(id, "Group") if state.group_without_users(*id).is_none_or(|row| state.has_list(&row)))
 }
 
 /// The resources through which a permit can reach a segment's hosts. `None` if it has wildcards or networks, which also

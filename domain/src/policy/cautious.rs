@@ -58,7 +58,7 @@ pub(super) fn facts_in(expression: &Value) -> BTreeSet<String> {
 }
 
 /// The simple conditions of a policy that can grant access if they are met.
-pub(super) fn granting(clauses: &Value, forbids: bool) -> Vec<&Value> {
+pub(crate) fn granting(clauses: &Value, forbids: bool) -> Vec<&Value> {
     let clauses = clauses.as_array().into_iter().flatten();
     let mut open: Vec<_> = clauses.map(|clause| (&clause["body"], forbids != (clause["kind"] == "unless"))).collect();
     let mut found = Vec::new();

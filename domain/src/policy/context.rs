@@ -55,6 +55,9 @@ pub struct Context {
     /// The address that the requested name resolves to, once a connector has resolved it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resolved: Option<IpAddr>,
+    /// Names of denied applications that the connector has found to lead to other addresses.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub elsewhere: Vec<String>,
     /// Facts that are unknown, not absent.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unknown: BTreeSet<Fact>,
@@ -183,6 +186,7 @@ impl Context {
             auth_methods,
             auth_levels,
             resolved,
+            elsewhere,
             unknown,
             forwarded,
         } = self;
@@ -190,6 +194,7 @@ impl Context {
             && (broker_region, country, client_type) == (&later.broker_region, &later.country, &later.client_type)
             && (attested, posture, claimed) == (&later.attested, &later.posture, &later.claimed)
             && (claims, omitted, approvals) == (&later.claims, &later.omitted, &later.approvals)
+            && *elsewhere == later.elsewhere
             && (auth_methods, auth_levels) == (&later.auth_methods, &later.auth_levels)
             && (resolved, unknown, forwarded) == (&later.resolved, &later.unknown, &later.forwarded)
     }

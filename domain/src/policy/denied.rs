@@ -2,34 +2,57 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
-
-use super::cautious::{folded, granting};
+use super::cautious::folded;
+use super::tree::{GroupTest, Polarity, group_tests};
+use crate::decide::legacy;
 use crate::rows::{Group, Policy, Reference};
 use crate::state::Shared;
-use crate::{Id, State};
+use crate::{Feature, Id, State};
 
 impl State {
     /// A policy that may take access away from a group's members, by the group or by the attribute `groups`.
     pub fn denying(&self, group: Id) -> Option<String> {
         let by_attribute = || {
-            let group = self.by_id::<Group>(group)?;
-            self.attribute_conditions(Effect::Denies).find(|(_, text)| mentions(text, &group)).map(|(name, _)| name)
+            let names = names_of(&self.group_without_users(group)?);
+            self.group_tests(Polarity::Denies).find(|(_, test)| concerns(test, &names)).map(|(policy, _)| policy)
         };
         self.denying_by_reference(group).or_else(by_attribute)
     }
 
     /// The groups of a directory for which [`Self::denying`] finds a policy.
     pub fn denied_groups(&self, directory: Id) -> Vec<Id> {
-        let conditions: String = self.attribute_conditions(Effect::Denies).map(|(_, text)| text).collect();
-        let is_denied = |group: &Group| self.denying_by_reference(group.id()).is_some() || mentions(&conditions, group);
+        let values = BTreeSet::from_iter(self.group_tests(Polarity::Denies).map(|(_, test)| test.value));
+        let is_denied = |group: &Group| {
+            self.denying_by_reference(group.id()).is_some()
+                || names_of(group).into_iter().map(Some).chain([None]).any(|name| values.contains(&name))
+        };
         self.rows_of::<Group>(directory, 0).filter(is_denied).map(|group| group.id()).collect()
     }
 
     /// The names and IDs of a group that policies deny in the attribute `groups`, which a rename must not lift.
     pub(crate) fn denied_names(&self, group: &Group) -> Vec<String> {
-        let conditions: String = self.attribute_conditions(Effect::Denies).map(|(_, text)| text).collect();
-        Vec::from_iter(BTreeSet::from_iter(mentioned(&conditions, group)))
+        let mut names = names_of(group);
+        if self.supports(Feature::TypedConditions) {
+            let values = BTreeSet::from_iter(self.group_tests(Polarity::Denies).filter_map(|(_, test)| test.value));
+            names.retain(|name| values.contains(name));
+        } else {
+            legacy::policy_text::retain_denied(self, &mut names);
+        }
+        Vec::from_iter(names)
+    }
+
+    /// Returns true if a policy may grant access to a group's members by the attribute `groups`.
+    pub(crate) fn grants_by_attribute(&self, group: &Group) -> bool {
+        let names = names_of(group);
+        self.group_tests(Polarity::Grants).any(|(_, test)| concerns(&test, &names))
+    }
+
+    /// Returns true if a policy compares the attribute `groups` with a text, which may also mean a provider's claim.
+    pub(crate) fn compares_groups(&self, policy: &Policy, text: &str) -> bool {
+        match self.supports(Feature::TypedConditions) {
+            true => group_tests(&policy.template).iter().any(|test| test.value == Some(folded(text))),
+            false => legacy::policy_text::compares(policy, text),
+        }
     }
 
     fn denying_by_reference(&self, group: Id) -> Option<String> {
@@ -38,35 +61,24 @@ impl State {
         policies.find(|it| !it.expired && it.references.iter().any(denies)).map(|policy| policy.name)
     }
 
-    /// Returns true if a policy may grant access to a group's members by the attribute `groups`.
-    pub(crate) fn grants_by_attribute(&self, group: &Group) -> bool {
-        self.attribute_conditions(Effect::Grants).any(|(_, conditions)| mentions(&conditions, group))
-    }
-
-    /// For each policy that reads attributes: its name, and the conditions that may have this effect, as lower-case JSON.
-    fn attribute_conditions(&self, effect: Effect) -> impl Iterator<Item = (String, String)> {
-        self.rows::<Policy>().filter(|it| !it.expired && it.template.contains("getTag")).map(move |policy| {
-            let json: Value = serde_json::from_str(&policy.template).unwrap_or_default();
-            // What takes access away would grant it in a policy of the opposite kind.
-            let conditions = granting(&json["conditions"], policy.is_deny() == (effect == Effect::Grants));
-            (policy.name, conditions.iter().map(|it| it.to_string().to_lowercase()).collect())
+    /// The comparisons with `groups` that may have this effect, each with the name of its policy.
+    fn group_tests(&self, wanted: Polarity) -> impl Iterator<Item = (String, GroupTest)> {
+        self.rows::<Policy>().filter(|policy| !policy.expired).flat_map(move |policy| {
+            let tests = group_tests(&policy.template).into_iter();
+            let tests = tests.filter(move |test| [wanted, Polarity::Either].contains(&test.polarity));
+            tests.map(move |test| (policy.name.clone(), test))
         })
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Effect {
-    Grants,
-    Denies,
-}
-
-fn mentions(conditions: &str, group: &Group) -> bool {
-    mentioned(conditions, group).next().is_some()
-}
-
-fn mentioned(conditions: &str, group: &Group) -> impl Iterator<Item = String> {
+/// The values that a group adds to the attribute `groups`, folded.
+fn names_of(group: &Group) -> BTreeSet<String> {
     let names = [group.display_name.as_str(), &group.external_id].into_iter().chain(group.aliases()).map(folded);
-    names.filter(move |name| !name.is_empty() && conditions.contains(&Value::from(name.as_str()).to_string()))
+    names.filter(|name| !name.is_empty()).collect()
+}
+
+fn concerns(test: &GroupTest, names: &BTreeSet<String>) -> bool {
+    test.value.as_ref().is_none_or(|value| names.contains(value))
 }
 
 #[cfg(test)]
@@ -76,6 +88,11 @@ mod tests {
 
     #[test]
     fn a_group_is_denied_by_a_deny_an_exception_or_an_attribute() {
+        let forbid = |condition: &str| {
+            let condition = condition.replace("GROUPS", r#"principal.getTag("groups")"#);
+            let guard = r#"principal.hasTag("groups")"#;
+            format!("cedar: 'forbid(principal is User, action, resource) when {{ {guard} && {condition} }};'")
+        };
         for (rule, is_denied) in [
             ("allow: {groups: [temps]}", false),
             ("allow: {directories: [demo], when: {attributes: {groups: [temps]}}}", false),
@@ -86,6 +103,15 @@ mod tests {
             ("deny: {directories: [demo], when: {attributes: {groups: [Temps]}}}", true),
             ("deny: {directories: [demo], when: {attributes: {groups: [id-1]}}}", true),
             (r#"cedar: 'permit(principal, action, resource) unless { principal in Group::"temps" };'"#, true),
+            ("deny: {when: {attributes: {groups: [' Temps ']}}}", true),
+            ("deny: {when: {attributes: {department: [temps]}}}", false),
+            ("deny: {when: {attributes: {department: [temps], groups: [others]}}}", false),
+            (&forbid(r#"GROUPS.contains("temps") == false"#), false),
+            (&forbid(r#"GROUPS.contains("temps") != false"#), true),
+            (&forbid(r#"(if GROUPS.contains("temps") then false else true)"#), true),
+            (&forbid(r#"GROUPS.contains(context.observed.host)"#), true),
+            (&forbid(r#"!["staff"].containsAll(GROUPS)"#), true),
+            (&forbid(r#"!GROUPS.isEmpty()"#), true),
         ] {
             let mut replica = Replica::new();
             replica.done(replica.owner(), apply(objects(&format!("{{kind: Policy, name: p, {rule}}}"))));

@@ -240,6 +240,9 @@ impl Verdict {
             } else if context.unknown.contains(&Fact::Address) {
                 covering.extend(segments.covering_any_address(endpoint, &matched));
             }
+            if context.resolved.is_some() || context.unknown.contains(&Fact::Address) {
+                covering.extend(super::delegated::aliases(segments, policies, request, &matched));
+            }
         }
         // A wider application that is disabled counts only where it takes access away.
         if !matched.is_empty() {

@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::context::Reads;
 use super::template::{Tags, Times, asked_of, conjuncts, each_entity, reads_login_strength};
 use super::{CAUTIOUS_SINCE, PolicyRef, cautious};
+use crate::Feature;
 use crate::id::Id;
 use crate::rows::{self, PolicyMode};
 use crate::state::{State, Table, TableSnapshot};
@@ -38,6 +39,8 @@ pub struct PolicyIndex {
     talk: OrdMap<Id, rows::Policy>,
     /// Policies that have tests.
     tested: OrdSet<Id>,
+    /// See [`Self::denied_resources`]; none before [`Feature::AliasDenies`].
+    denied_resources: Option<OnceLock<BTreeSet<Id>>>,
 }
 
 type ByResource = BTreeMap<Scope, Vec<Arc<Loaded>>>;
@@ -149,7 +152,8 @@ impl PolicyIndex {
     pub fn rebuild(&self, state: &State) -> Self {
         let (is_cautious, rows) = (state.version() >= CAUTIOUS_SINCE, state.snapshot_of(Table::Policy));
         let (gone, new) = (self.rows.rows_not_in::<rows::Policy>(&rows), rows.rows_not_in(&self.rows));
-        let mut index = Self { revision: super::revision(state), is_cautious, rows, ..self.clone() };
+        let denied_resources = state.supports(Feature::AliasDenies).then(OnceLock::new);
+        let mut index = Self { revision: super::revision(state), is_cautious, rows, denied_resources, ..self.clone() };
         let gone: Vec<Arc<Loaded>> = gone.iter().filter_map(|row| index.remove(row.id())).collect();
         if gone.iter().any(|loaded| loaded.tags != Tags::default()) {
             index.tags = Tags::default();
@@ -161,7 +165,9 @@ impl PolicyIndex {
 
     /// An index of other policies, for the same revision.
     pub(super) fn with_only(&self, rows: impl Iterator<Item = rows::Policy>) -> Self {
-        let mut index = Self { revision: self.revision, is_cautious: self.is_cautious, ..Self::default() };
+        let denied_resources = self.denied_resources.as_ref().map(|_| OnceLock::new());
+        let mut index =
+            Self { revision: self.revision, is_cautious: self.is_cautious, denied_resources, ..Self::default() };
         rows.for_each(|row| index.insert(row));
         index
     }
@@ -220,6 +226,21 @@ impl PolicyIndex {
     /// The policies about `talk`, ordered by ID.
     pub fn about_talk(&self) -> impl Iterator<Item = &rows::Policy> {
         self.talk.values()
+    }
+
+    /// The segments and segment groups through which an administrator's policy can take access away.
+    pub(super) fn denied_resources(&self) -> &BTreeSet<Id> {
+        static NONE: BTreeSet<Id> = BTreeSet::new();
+        let find = || {
+            let mut denied = BTreeSet::new();
+            for row in self.all().map(|it| &it.row).filter(|row| row.scope.is_none() && row.allow.is_none()) {
+                let effects = super::Effects::of(&row.template);
+                let places = row.references.iter().enumerate().filter(|(_, it)| it.kind.starts_with("Segment"));
+                denied.extend(places.filter(|(at, _)| !effects.admits(*at)).filter_map(|(_, it)| it.id));
+            }
+            denied
+        };
+        self.denied_resources.as_ref().map_or(&NONE, |known| known.get_or_init(find))
     }
 
     /// Returns true if any policy has tests.

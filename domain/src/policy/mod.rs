@@ -47,6 +47,7 @@ mod short;
 mod step_up;
 mod talk;
 mod template;
+mod tree;
 
 #[cfg(test)]
 mod tests;
@@ -59,11 +60,13 @@ use crate::segment::Endpoint;
 use crate::state::State;
 
 pub use audience::{Audience, Edits};
+pub(crate) use cautious::granting;
 pub use claims::group_names;
 pub(crate) use claims::{GROUPS, withdrawn};
 pub(crate) use clock::DAYS;
 pub use compile::{Error, compile, expand};
 pub use context::{Approval, Attested, CLIENT_TYPES, Claimed, Context, ELSEWHERE, PLATFORMS};
+pub use delegated::{SAME_SERVER, has_possible_aliases, names_to_compare};
 pub use entitlement::{Entitlement, Entitlements};
 pub use evaluate::{Permit, Reason, TIMED_VERDICT_MS_MAX, Verdict, decide};
 pub use expected::{Checked, TestFailure, check_denials, check_expected};

@@ -232,7 +232,7 @@ pub struct Group {
     /// Dense number, never reused.
     #[prost(uint32, tag = "2")]
     pub number: u32,
-    /// Directory; none if administrators define its members.
+    /// Directory. A group that was created here has none, or the local one while all its members are local users.
     #[prost(message, optional, tag = "3")]
     pub directory: Option<Id>,
     /// SCIM `displayName`; unique in its directory, ignoring case.
@@ -262,15 +262,24 @@ pub struct Group {
     /// Names and IDs that its directory replaced while a policy denied them in the attribute `groups`. Since version 4.
     #[prost(string, repeated, tag = "22")]
     pub denied_names: Vec<String>,
-    /// The users whom administrators have listed.
+    /// The members of a group that was created here, including those who were deleted, have expired or do not exist yet.
     #[prost(message, repeated, tag = "10")]
     pub users: Vec<Reference>,
     /// A group of the local directory that an administrator created, and that was never pushed. Since version 4.
     #[prost(bool, tag = "11")]
     pub is_local: bool,
+    /// Pruning leaves it alone. Since version 5.
+    #[prost(bool, tag = "23")]
+    pub is_kept: bool,
+    /// In a group of administrators or leads: the users who were removed one by one since a file last changed it. A file
+    /// that still has their names means them, not their successors. Since version 5.
+    #[prost(message, repeated, tag = "24")]
+    pub removed: Vec<Reference>,
 }
 
 impl Group {
+    pub(crate) const USERS_TAG: u32 = 10;
+
     /// Returns true if a directory owns it, and false if it was created here.
     pub fn is_pushed(&self) -> bool {
         self.directory.is_some() && !self.is_local

@@ -67,10 +67,15 @@ by_id!(Policy, Table::Policy, |r| {
         let namesakes = reference.namesakes.iter().copied().map(Shared::Named);
         keys.extend(namesakes.chain(denied).map(|shared| IndexKey::Shared(shared, r.id())));
     }
+    let tested = r.tests.iter().filter(|test| !test.user.is_empty());
+    keys.extend(tested.map(|test| IndexKey::Shared(Shared::awaited(Policy::TESTED, &test.user), r.id())));
     keys
 });
 
 impl Policy {
+    /// In the index, the kind of a user's name in a test.
+    pub(crate) const TESTED: &str = "Tested";
+
     /// The objects that it refers to, with their namesakes.
     pub(crate) fn into_named(self) -> impl Iterator<Item = Id> {
         self.references.into_iter().flat_map(|reference| reference.id.into_iter().chain(reference.namesakes))

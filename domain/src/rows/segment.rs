@@ -226,6 +226,7 @@ impl Segment {
             regions: self.regions.clone(),
             preferred_regions: self.preferred_regions.clone(),
             published_by: self.published_by.clone(),
+            delegated_to: String::new(),
             renamed_from: String::new(),
             // Released programs refuse this field.
             disabled: None,

@@ -220,3 +220,19 @@ fn a_phone_is_renewed_after_a_sign_out_but_not_after_a_revocation() {
         holds(refused, &[&start[..], &crate::phones::SETUP, &[renew, ActAsFirstToken, step, renew]].concat());
     }
 }
+
+#[test]
+fn policy_tests_follow_a_renamed_user() {
+    use selvedge_domain::command::{ChangeUser, UserChange, UserNames};
+    use selvedge_domain::{Body, policy, testing};
+
+    let mut replica = World::after(&[AddUser("ann", "", false)]).replica;
+    let tested =
+        "{kind: Policy, name: t, deny: {users: [ann]}, tests: [{user: ann, to: 'crm.test:443', allowed: false}]}";
+    replica.done(replica.owner(), testing::apply(testing::objects(tested)));
+    let user = replica.state.user_named("ann").unwrap().id();
+    let change = Some(UserChange::Rename(UserNames { user_name: Some("lee".into()), display_name: None }));
+    replica.done(replica.owner(), Body::ChangeUser(ChangeUser { user, change }));
+    let checked = policy::check_expected(&replica.state, replica.now_ms);
+    assert_eq!((checked.met, checked.skipped), (1, Vec::new()));
+}

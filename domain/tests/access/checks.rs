@@ -34,6 +34,9 @@ pub enum Property {
     CredentialsAreListed,
     RecordsReplay,
     EffectsAreReported,
+    RollbacksUndoMembers,
+    FilesAdmitNobodyElse,
+    InvitedGroupsAreNotPruned,
 }
 
 impl Property {

@@ -11,6 +11,13 @@ use selvedge_domain::segment::{Endpoint, SegmentIndex};
 
 use crate::checks::{HOSTS, callers};
 
+/// The targets to which anybody's access differs.
+pub fn between(before: &State, after: &State) -> Vec<Target> {
+    let sides = [before, after].map(|state| (state, SegmentIndex::build(state), PolicyIndex::build(state)));
+    let [old, new] = sides.each_ref().map(|(state, segments, policies)| IndexedState::new(state, segments, policies));
+    compare(&old, &new, after.time_ms(), &|| true).effects.into_keys().map(|effect| effect.target).collect()
+}
+
 pub fn violation(before: &State, after: &State, policies: &PolicyIndex) -> Option<String> {
     let now_ms = after.time_ms();
     let sides = [before, after].map(|state| (state, SegmentIndex::build(state), policies.rebuild(state)));

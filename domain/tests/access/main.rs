@@ -8,6 +8,7 @@ mod cases;
 mod checks;
 mod commands;
 mod effects;
+mod group_files;
 mod leads;
 mod lifecycle;
 mod model;

@@ -84,7 +84,8 @@ impl Model {
             }
             Object::PortalLoginLife(life_s) => self.shorten(life_s, |it| it.place == Some(Place::Portal)),
             Object::PortalTokenLife(life_s) => self.shorten(life_s, |it| it.kind == CredentialKind::PortalToken),
-            Object::JoinRule(life_s) => {
+            // An unchanged rule does not shorten what the released rules have left.
+            Object::JoinRule(life_s) if !self.objects.values().any(|it| *it == object) => {
                 self.joined.values_mut().for_each(|end_ms| *end_ms = (*end_ms).min(now_ms + u64::from(life_s) * 1_000));
             }
             _ => {}

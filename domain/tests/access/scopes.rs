@@ -32,6 +32,9 @@ const CONFIGURATION: &str =
 const DELEGATION: &str = "{kind: Delegation, name: pay, segment_group: pay, users: [ann], hosts: ['*.pay.test'], \
     networks: [10.1.0.0/24], connector_groups: [g]}";
 const ALLOW: &str = "{kind: Policy, name: team, allow: {users: [bob], segment_groups: [pay]}}";
+const PUBLISHED: &str = "{kind: PortalGroup, name: apps, hostname: apps.example.com}
+---
+{kind: WebApplication, name: db, hostname: db.example.com, portal_group: apps, segment: db}";
 
 /// Every name leads to this server.
 const SERVER: &str = "10.1.0.5";
@@ -73,6 +76,82 @@ fn no_lead_changes_a_verdict_outside_the_scope_or_lifts_a_deny() {
         }
     }
     assert_eq!(accepted.len(), 6, "each kind of change is accepted sometimes: {accepted:?}");
+}
+
+#[test]
+fn no_lead_evades_a_deny_or_redirects_a_publication_with_what_they_have_prepared() {
+    let violation = |version: u32, seed: u64| {
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut team = Team::of_version(version);
+        let alias = ["hosts: [alias.pay.test]", "hosts: ['*.a.pay.test']", "networks: [10.1.0.5]"][seed as usize % 3];
+        assert!(team.lead_can(put(&segment("new", alias, 443))));
+        let is_published = seed.is_multiple_of(2);
+        team.admin(put(if is_published { PUBLISHED } else { DENIES[0] }));
+        let published = |team: &Team| {
+            let state = &team.replica.state;
+            state.rows::<selvedge_domain::rows::WebApplication>().next().map(|it| it.endpoint(state))
+        };
+        let before = published(&team);
+        (0..30).find_map(|_| {
+            team.lead_can(any_change(&mut random).1);
+            let reaches = |host: &&str| !is_published && team.allows(team.bob, host, SERVER);
+            let evasion = INSIDE.iter().chain(&["x.a.pay.test"]).any(reaches).then_some("evaded");
+            evasion.or((published(&team) != before).then_some("redirected"))
+        })
+    };
+    let found = |version| std::collections::BTreeSet::from_iter((0..12).filter_map(|seed| violation(version, seed)));
+    assert_eq!(found(4), ["evaded", "redirected"].into());
+    assert_eq!(found(selvedge_domain::decide::VERSION), [].into());
+}
+
+#[test]
+fn a_deny_leaves_the_teams_other_servers_and_users_alone() {
+    let mut team = Team::new();
+    assert!(team.lead_can(put(&segment("new", "hosts: [wiki.pay.test]", 443))));
+    assert!(team.lead_can(put(&ALLOW.replace("[bob]", "[ann, bob]"))));
+    team.admin(put(DENIES[0]));
+    let state = &team.replica.state;
+    let segments = SegmentIndex::build(state);
+    let endpoint = Endpoint { host: Host::parse("wiki.pay.test").unwrap(), port: 443, transport: Transport::Tcp };
+    let asked = |user| policy::names_to_compare(state, &segments, &team.policies, Principal::User(user), &endpoint);
+    assert_eq!([asked(team.ann), asked(team.bob)], [vec![], vec!["db.pay.test".to_owned()]]);
+    assert!(team.allows(team.ann, "wiki.pay.test", SERVER) && !team.allows(team.bob, "wiki.pay.test", SERVER));
+    let context = Context { resolved: SERVER.parse().ok(), elsewhere: asked(team.bob), ..Context::default() };
+    let request = Request { principal: Principal::User(team.bob), endpoint: endpoint.clone(), context };
+    assert!(policy::decide(state, &segments, &team.policies, &request).allowed);
+}
+
+#[test]
+fn an_export_neither_revives_nor_takes_what_is_a_leads() {
+    let mut team = Team::new();
+    assert!(team.lead_can(put(DENIES[0])));
+    let marked = |yaml: &str| format!("{}, delegated_to: pay}}", yaml.strip_suffix('}').unwrap());
+    let export = [ALLOW, DENIES[0], &segment("gone", "hosts: [gone.pay.test]", 80)].map(marked).join("\n---\n");
+    assert!(team.lead_can(delete(Kind::Policy, "team")));
+    assert!(team.lead_can(put(&DENIES[0].replace("[bob]", "[ann]"))));
+    let mut objects = Vec::from_iter(compiled(export.clone()).into_iter().filter_map(|put| put.object));
+    let dropped = team.replica.state.drop_deleted_by_leads(&mut objects);
+    assert_eq!(Vec::from_iter(dropped.iter().map(|key| key.name.as_str())), ["team", "gone"]);
+    team.admin(put(&marked(DENIES[0])));
+    assert!(team.lead_can(delete(Kind::Policy, "stop")));
+
+    let beyond = marked("{kind: Policy, name: team, allow: {users: [bob], segments: [hr]}}");
+    assert_eq!(team.replica.refused(team.replica.owner(), put(&beyond)), RejectedCode::Invalid);
+    // As in a new cluster.
+    team.admin(delete(Kind::Delegation, "pay"));
+    let mut objects = Vec::from_iter(compiled(export).into_iter().filter_map(|put| put.object));
+    assert_eq!(team.replica.state.drop_deleted_by_leads(&mut objects), []);
+}
+
+#[test]
+fn a_rollback_that_reappoints_a_lead_is_reported() {
+    let mut team = Team::new();
+    let restores = Some(policy::revision(&team.replica.state));
+    team.admin(put(&DELEGATION.replace("users: [ann]", "users: []")));
+    let before = team.replica.state.clone();
+    team.admin(Body::Apply(Apply { puts: compiled(DELEGATION.to_owned()), restores, ..Apply::default() }));
+    let expected = policy::effects::Target::Delegation("pay".to_owned());
+    assert_eq!(crate::effects::between(&before, &team.replica.state), [expected]);
 }
 
 #[test]
@@ -288,7 +367,11 @@ struct Team {
 
 impl Team {
     fn new() -> Self {
-        let mut replica = Replica::new();
+        Self::of_version(selvedge_domain::decide::VERSION)
+    }
+
+    fn of_version(version: u32) -> Self {
+        let mut replica = Replica::of_version(version);
         let [ann, bob] = ["ann", "bob"].map(|name| replica.user(name));
         for body in [testing::apply(testing::group_objects()), put(CONFIGURATION), put(DELEGATION)] {
             replica.done(replica.owner(), body);

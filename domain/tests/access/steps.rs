@@ -54,6 +54,14 @@ pub enum Step {
     AsLead(u64),
     /// By this many changes.
     Rollback(usize),
+    /// Saves the groups that were created here, as a file without end dates.
+    ExportGroups,
+    /// Applies that file, and prunes groups if the flag is set.
+    ReapplyGroups(bool),
+    /// Applies a file with only the group `other`, and prunes groups.
+    PruneGroups,
+    /// Returns the groups to what `get` shows for so many revisions earlier.
+    RollBackGroups(u64),
     Publish(bool),
     /// The user, the place, and the provider's claim `groups`.
     SignIn(Name, Place, Name),
@@ -223,6 +231,8 @@ fn one_of_each(random: &mut StdRng) -> Vec<Step> {
         DisableObject(Kind::Group, written_group, mostly),
         DisableObject(Kind::Segment, any!(["hr", "own"]), mostly),
         Rollback(number),
+        any!([ExportGroups, ReapplyGroups(false), ReapplyGroups(mostly)]),
+        any!([ReapplyGroups(false), PruneGroups, RollBackGroups(number as u64 + 1), RollBackGroups(1)]),
         Publish(mostly),
         SignIn(user, Place::Laptop, bare_group),
         SignIn(user, Place::Portal, bare_group),

@@ -15,6 +15,7 @@ use selvedge_domain::{Feature, Id, State, policy, sha256};
 
 use crate::checks::{Checks, Property, works};
 use crate::commands;
+use crate::group_files::GroupFiles;
 use crate::model::{Credential, Model, Objects, directory_name};
 use crate::steps::{CONFIGURATION, Name, Object, Place, Step};
 
@@ -37,12 +38,19 @@ pub struct World {
     /// The secret of any credential that the current step creates.
     secret: Vec<u8>,
     revisions: Vec<(u64, Objects)>,
+    groups: GroupFiles,
+    upgrades: bool,
 }
 
 impl World {
     pub fn after(steps: &[Step]) -> Self {
         let is_released = steps.iter().any(|step| matches!(step, Step::Finalise));
-        let mut replica = Replica::of_version(if is_released { 3 } else { VERSION });
+        Self::of_version(if is_released { 3 } else { VERSION }, is_released, steps)
+    }
+
+    /// If it `upgrades`, the properties that need new rules hold only afterwards.
+    pub fn of_version(version: u32, upgrades: bool, steps: &[Step]) -> Self {
+        let mut replica = Replica::of_version(version);
         replica.done(replica.owner(), testing::apply(compiled(CONFIGURATION.to_owned())));
         let mut world = Self {
             checks: Checks::default(),
@@ -56,6 +64,8 @@ impl World {
             sender: Actor::BROKER,
             secret: Vec::new(),
             revisions: Vec::new(),
+            groups: GroupFiles::default(),
+            upgrades,
         };
         let objects = [
             Object::PortalLoginLife(3_600),
@@ -77,8 +87,14 @@ impl World {
         self.replica.changes = Default::default();
         self.secret = sha256(&[&self.secret]).to_vec();
         let known = self.model.credentials.clone();
-        if self.take(step).is_none() {
+        let is_done = self.take(step).is_some();
+        if !is_done {
             self.refused.push(step);
+        }
+        let is_current = self.state().version() == VERSION || !self.upgrades;
+        let found = self.groups.after(is_done.then_some(step), &before, &self.replica.state);
+        if let Some((property, message)) = found.filter(|_| is_current) {
+            self.violations.entry(property).or_insert_with(|| format!("after {step:?}, {message}"));
         }
         if before.meta() == self.state().meta() {
             return;
@@ -88,7 +104,7 @@ impl World {
         let sender = known.iter().find(|it| it.actor.as_ref() == Some(&self.sender));
         let created = &self.model.credentials[known.len()..];
         for (property, message) in self.checks.after(&before, &self.replica, &self.model, sender, created) {
-            if self.state().version() == VERSION || property.holds_in_released_rules() {
+            if is_current || property.holds_in_released_rules() {
                 self.violations.entry(property).or_insert_with(|| format!("after {step:?}, {message}"));
             }
         }
@@ -224,6 +240,10 @@ impl World {
                 let deletes = self.model.objects.keys().filter(|key| !then.contains_key(key)).cloned().collect();
                 self.apply(&Vec::from_iter(then.into_values()), deletes, Some(revision))?;
             }
+            Step::ExportGroups => self.groups.export(&state),
+            Step::ReapplyGroups(prunes) => _ = self.admin(self.groups.reapply(&state, prunes)?)?,
+            Step::PruneGroups => _ = self.admin(crate::group_files::prune(&state))?,
+            Step::RollBackGroups(revisions) => _ = self.admin(crate::group_files::roll_back(&state, revisions)?)?,
             Step::Publish(has_service) => {
                 let service = has_service.then(|| Service { name: "db".into(), tcp: vec![443], udp: Vec::new() });
                 let services = service.into_iter().collect();

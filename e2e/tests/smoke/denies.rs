@@ -141,3 +141,37 @@ fn a_user_who_was_renamed_while_being_disabled_is_reviewed_under_the_old_name() 
     shop.patch(0, &format!("/scim/v2/Users/{}", shop.ann), change);
     wait("the review", || shop.deployment.says("audit review --user ann@test.example").contains("0f3a-ann"));
 }
+
+#[test]
+fn a_deny_of_a_delegated_application_covers_other_names_of_its_server() {
+    use_own_loopback();
+    let mut shop = Shop::prepare(1);
+    shop.deployment.connector("connector", &["db.pay.internal", "alias.pay.internal"]);
+    let own = |name: &str, targets: &str| segment(&shop, name, &format!("{targets}, groups: [pay]"));
+    let team = [
+        "{kind: SegmentGroup, name: pay}",
+        "{kind: Delegation, name: pay, segment_group: pay, hosts: ['*.pay.internal'], networks: [127.0.0.0/24], \
+         connector_groups: [here]}",
+        &own("db", "hosts: [db.pay.internal]"),
+        &own("alias", "hosts: [alias.pay.internal]"),
+        &own("address", "networks: [127.0.0.1]"),
+        "{kind: Policy, name: team, allow: {groups: [sales], segment_groups: [pay]}}",
+    ];
+    apply(&shop, &team);
+    let ann = shop.deployment.client("ann", "ann@test.example");
+    let answers = |shop: &Shop, host: &str| shop.nc(&ann, host, shop.app.port()).0 == "HELLO\n";
+    wait("the connector", || answers(&shop, "alias.pay.internal") && answers(&shop, "127.0.0.1"));
+    apply(&shop, &["{kind: Policy, name: no, deny: {users: [ann@test.example], segments: [db]}}"]);
+    assert!(!answers(&shop, "alias.pay.internal") && !answers(&shop, "127.0.0.1"));
+    let record = shop.deployment.ok(&["audit", "query", "--verdict", "denied", "--json"]);
+    assert!(record.contains("which may be a server of `db`"), "{record}");
+
+    let config = shop.deployment.path("connector.toml");
+    let moved = std::fs::read_to_string(&config)
+        .unwrap()
+        .replace("db.pay.internal\" = \"127.0.0.1", "db.pay.internal\" = \"127.0.0.2");
+    std::fs::write(&config, moved).unwrap();
+    shop.deployment.kill("connector");
+    shop.deployment.spawn("connector", &["connector", "run", "--config", text(&config)]);
+    wait("another server on the same port", || answers(&shop, "alias.pay.internal"));
+}

@@ -34,3 +34,22 @@ fn diff_members_deletions_and_rollbacks_say_who_gains_and_loses() {
     );
     says("policy delete no", "1 user gains shop (no longer denied by `no`)");
 }
+
+#[test]
+fn a_group_that_an_invitation_created_is_exported_and_rolled_back_but_not_pruned() {
+    let Shop { deployment, .. } = Shop::prepare(1);
+    deployment.ok(&["user", "create", "kim", "--group", "temps"]);
+    deployment.apply_lines("{kind: Policy, name: temps, allow: {groups: [temps], segments: [shop]}}");
+    let revision = deployment.json(&["get", "--json"])["revision"].to_string();
+    let export = deployment.ok(&["get", "-o", "yaml"]);
+    assert!(export.contains("name: temps\nusers:\n- kim\nprune: false"), "{export}");
+
+    deployment.ok(&["group", "add-member", "temps", "bob@test.example"]);
+    let file = deployment.path("all.yaml");
+    std::fs::write(&file, export.replace("name: temps\nusers:\n- kim\nprune: false", "name: other")).unwrap();
+    let pruned = deployment.ok(&["apply", "--prune", "-f", text(&file)]);
+    assert!(!pruned.contains("deleted"), "{pruned}");
+    let undone = deployment.says(&format!("revision rollback {revision}"));
+    assert!(undone.contains("1 user loses shop"), "{undone}");
+    assert_eq!(deployment.ok(&["get", "-o", "yaml"]), export);
+}

@@ -49,7 +49,7 @@ fn an_application_is_managed_by_name_or_url_and_deleting_it_lets_nobody_in() {
     admin.json("app delete wiki");
     let left = admin.0.json(&["get", "--json"]);
     let kinds = Vec::from_iter(left["objects"].as_array().unwrap().iter().map(|object| &object["kind"]));
-    assert_eq!(kinds, ["Region", "ConnectorGroup"]);
+    assert_eq!(kinds, ["Region", "ConnectorGroup", "Group"]);
 }
 
 #[test]

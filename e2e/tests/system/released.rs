@@ -253,6 +253,7 @@ fn released_build_d7d5ee2_shares_a_cluster_with_this_one_and_takes_it_back() {
 fn upgrade_version_3(older: Option<PathBuf>) {
     let mut released = start(&VERSION_3);
     check_objects(&released, 3, 2, ["1-112", "1-117", "1-122", "1-127", "1-90"]);
+    assert_eq!(released.ok(&["cluster", "finalise", "--dry-run"]), "nobody gains or loses access\n");
     assert!(released.ok(&["portal", "token", "list"]).contains("1-164"));
     released.ok(&["audit", "verify", "review.json"]);
     // The local group `migration` has a namesake in the files, which a policy permits.
@@ -288,6 +289,11 @@ fn upgrade_version_3(older: Option<PathBuf>) {
     released.ok(&["cluster", "raise-version"]);
     wait("the deny", || visits(&released, "ann").contains("no such name"));
     released.ok(&["delete", "policy", "twins"]);
+    let groups = released.ok(&["get", "-o", "yaml"]);
+    assert!(
+        ["local/migration", "temps"].iter().all(|name| groups.contains(&format!("name: {name}\nusers:\n- lou"))),
+        "{groups}"
+    );
     wait("the client to connect again", || visits(&released, "ann") == "hello\n");
     if older.is_some() {
         connector_is_outdated(&released);
@@ -342,7 +348,20 @@ fn upgrade_version_4(older: Option<PathBuf>) {
     check(&released, 45);
     // A connector of this release follows a rotation without an upgrade.
     rotate_ca(&mut released, None);
+    migrate_groups(&released, &["blocked", "staff"]);
     check_version_4(&released);
+}
+
+/// Finalises, which changes nobody's access, and makes objects of these groups that pruning leaves alone.
+fn migrate_groups(released: &Deployment, names: &[&str]) {
+    assert_eq!(released.ok(&["cluster", "finalise", "--dry-run"]), "nobody gains or loses access\n");
+    let files = released.path("before.yaml");
+    std::fs::write(&files, released.ok(&["get", "-o", "yaml"])).expect("the file is written");
+    released.ok(&["cluster", "finalise", "--no-backup"]);
+    let objects = released.json(&["get", "--json"])["objects"].take();
+    let kept = objects.as_array().expect("a list").iter().filter(|object| object["prune"] == false);
+    assert_eq!(Vec::from_iter(kept.filter_map(|group| group["name"].as_str())), names);
+    assert_eq!(released.ok(&["apply", "--prune", "-f", text(&files)]), "no changes\n");
 }
 
 /// Checks the end dates, the groups that invitations made, the phone, the portal token and the review.

@@ -276,6 +276,9 @@ pub struct Simulated {
     /// Users' sign-ins and tokens that would end, or expire earlier. Every broker lists the same.
     #[serde(default)]
     pub ended_credentials: Vec<String>,
+    /// With `raise_version`: who gains and who loses access, whether or not they have used it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub access: Option<crate::effects::AccessEffects>,
 }
 
 list!(Simulated, changes, VerdictChange);

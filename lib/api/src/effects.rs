@@ -12,7 +12,7 @@ use crate::explain::PrincipalView;
 const NAMES_SHOWN: usize = 10;
 
 /// The effects of a change on access.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AccessEffects {
     /// False if the comparison ran out of time, so that effects may be missing.
     pub complete: bool,
@@ -38,7 +38,7 @@ pub struct Headcount {
 }
 
 /// One gain or loss, for everybody who has it for the same reason.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AccessChange {
     /// Whether it is gained or lost.
     pub direction: Direction,

@@ -286,7 +286,7 @@ pub struct WhoCan {
 list!(WhoCan, principals, PrincipalView);
 
 /// A user or workload.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PrincipalView {
     /// `user/1-42`, `workload/1-43`, or `anonymous/1-44` for the open paths of a web application.
     pub id: String,

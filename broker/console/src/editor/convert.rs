@@ -13,8 +13,14 @@ use crate::form::{Mistake, Values};
 impl ObjectForm {
     /// `None` if the form cannot represent the object.
     pub(super) fn values(&self, object: &Object) -> Option<Values> {
+        // A form leaves `prune` as it is, and its author takes a lead's policy over.
+        let mut object = object.clone();
+        object.delegated_to_mut().into_iter().for_each(String::clear);
+        if let Object::Group(group) = &mut object {
+            group.prune = None;
+        }
         let mut json = json!(object)[format!("{:?}", self.kind)].take();
-        match object {
+        match &object {
             Object::Policy(policy) => {
                 let rule = policy.allow.as_deref().or(policy.deny.as_deref())?;
                 json["effect"] = if policy.allow.is_some() { "allow" } else { "deny" }.into();
@@ -30,7 +36,7 @@ impl ObjectForm {
             _ => {}
         }
         let values = Values::from_json(self.layout, &json);
-        (self.object(&values).ok()? == object.clone().as_written()).then_some(values)
+        (self.object(&values).ok()? == object.as_written()).then_some(values)
     }
 
     pub(super) fn object(&self, values: &Values) -> Result<Object, Vec<Mistake>> {

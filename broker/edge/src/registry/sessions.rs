@@ -42,6 +42,8 @@ pub(crate) struct Session {
     pub(crate) dialled: OnceLock<Endpoint>,
     /// What its connector has resolved the name to.
     pub(crate) resolved: Mutex<Option<Resolved>>,
+    /// Names of denied applications that its connector has resolved to other addresses.
+    pub(crate) elsewhere: Mutex<Vec<String>>,
     /// Set if a policy denies that address.
     pub(crate) denied_address: OnceLock<Box<DeniedAddress>>,
     pub(crate) program: Option<String>,
@@ -143,6 +145,7 @@ impl Session {
             code: OnceLock::new(),
             dialled: OnceLock::new(),
             resolved: Mutex::default(),
+            elsewhere: Mutex::default(),
             lacking: OnceLock::new(),
             denied_address: OnceLock::new(),
             reported: OnceLock::new(),

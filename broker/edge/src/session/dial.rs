@@ -198,7 +198,7 @@ async fn try_dial(
                         return Err(SessionCode::Stale);
                     }
                     session.leg.hold_ms.store(taken.map_or(0, |_| hold_ms), std::sync::atomic::Ordering::Relaxed);
-                    edge.judge_resolved(session, answer.address.parse().ok())?;
+                    edge.judge_resolved(session, answer)?;
                     answered = true;
                 }
                 // From a broker in between that is behind, or too old to pass on the leg.
@@ -293,6 +293,7 @@ pub(super) fn message(
         balance: segment.balance,
         offline: session.offline.as_ref().map_or_else(String::new, |_| segment.id().to_string()),
         confined_to: segment.confined_to.clone(),
+        compare: if segment.confined_to.is_empty() { Vec::new() } else { edge.names_to_compare(session, state) },
         source: session
             .caller
             .behind
@@ -340,8 +341,8 @@ async fn ask(
             })?;
             let reply = reply.into_inner();
             let session = session.id.to_be_bytes().to_vec();
-            let DialReply { code, app_rtt_us, address, taken } = reply;
-            Ok(DialAnswer { session, code, app_rtt_us, address, taken, leg: 0 })
+            let DialReply { code, app_rtt_us, address, taken, elsewhere } = reply;
+            Ok(DialAnswer { session, code, app_rtt_us, address, taken, elsewhere, leg: 0 })
         }
     }
 }

@@ -78,7 +78,7 @@ pub(crate) async fn dial(
     };
     let outcome = answer.and_then(|answer| {
         if answer.code == 0 {
-            return edge.judge_resolved(session, answer.address.parse().ok());
+            return edge.judge_resolved(session, answer);
         }
         // A connector that refuses has read nothing.
         session.carried.store(false, Ordering::Release);

@@ -6,6 +6,7 @@ use selvedge_broker_core::decision::Indexes;
 use selvedge_domain::State;
 use selvedge_domain::name::Host;
 use selvedge_domain::policy::{self, Fact, Request, Verdict};
+use selvedge_proto::control::DialAnswer;
 use selvedge_proto::frame::SessionCode;
 
 use crate::Edge;
@@ -13,7 +14,9 @@ use crate::registry::sessions::{DeniedAddress, Resolved, Session};
 
 impl Edge {
     /// Takes the address that a connector has connected to, and cuts the session if a policy denies that.
-    pub(crate) fn judge_resolved(&self, session: &Session, address: Option<IpAddr>) -> Result<(), SessionCode> {
+    pub(crate) fn judge_resolved(&self, session: &Session, answer: DialAnswer) -> Result<(), SessionCode> {
+        let address: Option<IpAddr> = answer.address.parse().ok();
+        *session.elsewhere.lock() = answer.elsewhere;
         // Stored before the state is read, so that a change that is not in this state finds it.
         *session.resolved.lock() = Some(address.map_or(Resolved::Unknown, Resolved::Address));
         let state = self.ground.state();
@@ -26,11 +29,20 @@ impl Edge {
         }
         let address =
             address.map_or("an address that its connector is too old to report".to_owned(), |it| it.to_string());
-        let detail = format!("the name resolves to {address}");
+        let detail = match verdict.covering.iter().find(|it| it.by == policy::SAME_SERVER) {
+            Some(denied) => format!("the name resolves to {address}, which may be a server of `{}`", denied.name),
+            None => format!("the name resolves to {address}"),
+        };
         let inputs = self.inputs_of(&state, request.principal, &request.context);
         let _ = session.denied_address.set(Box::new(DeniedAddress { verdict, detail, inputs }));
         session.cut_for(SessionCode::Refused);
         Err(SessionCode::Refused)
+    }
+
+    /// The names of denied applications that the connector must compare with a session's address.
+    pub(crate) fn names_to_compare(&self, session: &Session, state: &State) -> Vec<String> {
+        let Indexes { segments, policies, .. } = &*self.decider.indexes(state);
+        policy::names_to_compare(state, segments, policies, session.caller.principal, &session.endpoint)
     }
 
     /// Returns true if no address would be denied. The session is then judged as if it could have any, until it has one.
@@ -63,7 +75,11 @@ impl Edge {
         indexes: &Indexes,
     ) -> Option<Request> {
         let (endpoint, segments) = (&session.endpoint, &indexes.segments);
-        if !indexes.policies.is_cautious() || matches!(endpoint.host, Host::Address(_)) {
+        // An address is judged as it is, unless it may be that of a denied name.
+        let is_settled = || !policy::has_possible_aliases(segments, &indexes.policies, endpoint);
+        if !indexes.policies.is_cautious()
+            || (matches!(endpoint.host, Host::Address(_)) && (resolved.is_none() || is_settled()))
+        {
             return None;
         }
         let at_gateway = session.dialled.get().and_then(|dialled| match dialled.host {
@@ -81,6 +97,7 @@ impl Edge {
         }
         let mut context =
             session.caller.context(state, self.ground.now_ms(), self.region_of(session), session.program.clone());
+        context.elsewhere.clone_from(&session.elsewhere.lock());
         match resolved {
             Resolved::Address(address) => context.resolved = Some(address),
             Resolved::Unknown => drop(context.unknown.insert(Fact::Address)),

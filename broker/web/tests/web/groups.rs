@@ -41,7 +41,7 @@ async fn a_mistyped_group_is_pointed_out_and_can_be_deleted_but_is_never_pruned(
     post(&server, "apply", json!({ "deletes": [{ "kind": "Group", "name": "Slaes" }] }), 200).await;
     let other = json!({ "Group": { "name": "Other", "users": ["ann"] } });
     post(&server, "apply", json!({ "objects": [other], "prune": true, "confirm_deletes": true }), 200).await;
-    let sales = json!({ "Group": { "name": "Sales", "users": ["ann"] } });
+    let sales = json!({ "Group": { "name": "Sales", "users": ["ann"], "prune": false } });
     assert_eq!(get(&server, "objects?kind=Group").await["objects"], json!([other, sales]));
 }
 

@@ -107,6 +107,9 @@ pub enum Command {
         /// Do not write a backup first
         #[arg(long)]
         no_backup: bool,
+        /// Only show who would gain and who would lose access
+        #[arg(long, conflicts_with = "rules")]
+        dry_run: bool,
         /// New cluster version (default: the newest that a broker supports)
         #[arg(id = "rules", value_name = "VERSION")]
         version: Option<u32>,
@@ -319,7 +322,7 @@ pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<Exi
             output::line("leadership transferred")?;
             Ok(ExitCode::SUCCESS)
         }
-        Command::Finalise { no_backup, version } => {
+        Command::Finalise { no_backup, dry_run, version } => {
             let view: ClusterView = client.read("/api/v1/cluster", &[]).await?;
             let Some(version) = version.or(view.version_next) else {
                 if output::is_json() {
@@ -329,6 +332,14 @@ pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<Exi
                 }
                 return Ok(ExitCode::SUCCESS);
             };
+            if dry_run {
+                let access = super::policy::simulate::of_finalising(&client).await?;
+                match output::is_json() {
+                    true => output::json(&json!({ "version": version, "access": access }))?,
+                    false => access.iter().try_for_each(super::policy::effects::preview)?,
+                }
+                return Ok(ExitCode::SUCCESS);
+            }
             if !no_backup && version > view.version {
                 backup::before_finalising(&client).await?;
             }

@@ -409,9 +409,10 @@ fn summary(object: &Object) -> String {
 
 pub(crate) async fn diff(args: Diff, global: &Global) -> anyhow::Result<ExitCode> {
     let contents = read(&args.files)?;
-    let objects = &contents.objects;
     let client = crate::command::client(global)?;
     let before = all(&client, &[]).await?;
+    let objects = &contents.objects;
+    let shown = bulk::with_omitted(&before.objects, objects);
     // The broker does the comparison, because it knows which texts mean the same.
     let mut body =
         ApplyRequest { objects: objects.clone(), dry_run: true, prune: args.prune, ..ApplyRequest::default() };
@@ -427,7 +428,7 @@ pub(crate) async fn diff(args: Diff, global: &Global) -> anyhow::Result<ExitCode
             Err(error) => {
                 // The differences help to find the reason.
                 if !output::is_json() {
-                    show(&before.objects, objects, &bulk::changes(&before.objects, objects, args.prune))?;
+                    show(&before.objects, &shown, &bulk::changes(&before.objects, &shown, args.prune))?;
                 }
                 return Err(explained(error, &contents));
             }
@@ -445,7 +446,7 @@ pub(crate) async fn diff(args: Diff, global: &Global) -> anyhow::Result<ExitCode
         old.extend(before.objects);
         // Omitting the field changes nothing.
         old.iter_mut().for_each(|object| object.set_disabled(None));
-        show(&old, objects, &changes)?;
+        show(&old, &shown, &changes)?;
         answer.access.iter().filter(|_| !changes.is_empty()).try_for_each(effects::preview)?;
         if ended > 0 {
             let sessions = if ended == 1 { "session" } else { "sessions" };

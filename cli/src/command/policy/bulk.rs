@@ -54,6 +54,12 @@ fn old(before: &[Object]) -> Old<'_> {
     before.iter().map(|object| (folded(object), object)).collect()
 }
 
+/// The objects with the stored values of the fields that a file may omit.
+pub fn with_omitted(before: &[Object], objects: &[Object]) -> Vec<Object> {
+    let old = old(before);
+    objects.iter().map(|object| object.clone().with_omitted(old.get(&folded(object)).copied())).collect()
+}
+
 /// Lists what would change, as far as that can be determined without a broker.
 pub fn changes(before: &[Object], objects: &[Object], prune: bool) -> Vec<(Key, String)> {
     let old = old(before);

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use selvedge_api::Verbatim;
 use selvedge_api::config::{ApplyRequest, SimulateRequest, Simulated, VerdictChange};
+use selvedge_api::effects::AccessEffects;
 use serde_json::json;
 
 use super::apply::{self, all};
@@ -53,6 +54,13 @@ pub(crate) async fn run(
     })
 }
 
+/// Who would gain and who would lose access if the upgrade were finalised.
+pub(crate) async fn of_finalising(client: &crate::api::Client) -> anyhow::Result<Option<AccessEffects>> {
+    let body = SimulateRequest { change: ApplyRequest::default(), since_ms: u64::MAX, raise_version: true };
+    let answer: Verbatim<Simulated> = client.ask("/api/v1/simulate", &body).await?;
+    Ok(answer.access.clone())
+}
+
 /// The results of all brokers.
 #[derive(Default)]
 struct Total {
@@ -63,6 +71,7 @@ struct Total {
     changes: BTreeMap<(String, String, bool), Verbatim<VerdictChange>>,
     more: bool,
     ended_credentials: Vec<String>,
+    access: Option<AccessEffects>,
 }
 
 impl Total {
@@ -72,6 +81,7 @@ impl Total {
         self.newly_denied += answer.newly_denied;
         self.unknown += answer.unknown;
         self.more |= answer.more;
+        self.access = self.access.take().or_else(|| answer.access.clone());
         if self.ended_credentials.is_empty() {
             self.ended_credentials.clone_from(&answer.ended_credentials);
         }
@@ -94,7 +104,7 @@ impl Total {
             return output::json(&json!({
                 "changes": changes, "more": self.more, "newly_allowed": self.newly_allowed,
                 "newly_denied": self.newly_denied, "unchanged": self.unchanged, "unknown": self.unknown,
-                "ended_credentials": self.ended_credentials,
+                "ended_credentials": self.ended_credentials, "access": self.access,
             }));
         }
         output::line(format_args!(
@@ -115,6 +125,7 @@ impl Total {
         if hidden > 0 {
             output::line(format_args!("and {hidden} more; `--json` lists them"))?;
         }
+        self.access.iter().try_for_each(super::effects::preview)?;
         if self.unknown > 0 {
             warn(format_args!("{} cannot be evaluated: their inputs are no longer in the audit log", self.unknown));
         }

@@ -1,6 +1,6 @@
 //! Brings the stored rows in line with newer rules when an upgrade is finalised.
 
-use crate::decide::people::{lifetime, portal_token};
+use crate::decide::people::{lifetime, local_group, portal_token};
 use crate::decide::policy::{namesakes, reference, revision};
 use crate::decide::{Draft, VERSION};
 use crate::policy::CAUTIOUS_SINCE;
@@ -23,7 +23,10 @@ pub(crate) fn raise(draft: &mut Draft, cluster: Cluster, version: u32) {
         end_tokens_without_provider(draft);
         lifetime::shorten_logins(draft);
     }
-    if reaches(CAUTIOUS_SINCE) || reaches(4) {
+    if reaches(5) {
+        local_group::migrate(draft);
+    }
+    if reaches(CAUTIOUS_SINCE) || reaches(4) || reaches(5) {
         revision::raised(draft, before);
     }
 }

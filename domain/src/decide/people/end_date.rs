@@ -170,7 +170,7 @@ pub(crate) fn restore(draft: &mut Draft, dates: &[Saved]) {
 /// After cluster time was taken back: end dates are calendar dates, so what has expired too early returns. Credentials stay void.
 pub(crate) fn rewind(draft: &mut Draft, from_ms: u64) {
     let early = draft.now_ms() + 1..=from_ms;
-    // For each group that was read: whether it is local, and the users that it lists.
+    // For each group that was read: whether it is local without a list, and the users that it lists.
     let mut groups: BTreeMap<Id, (bool, BTreeSet<Option<Id>>)> = BTreeMap::new();
     for user in Vec::from_iter(draft.state.rows::<User>().filter(|it| it.expired || !it.membership_ends.is_empty())) {
         if user.expired && early.contains(&user.expires_ms) {
@@ -179,7 +179,7 @@ pub(crate) fn rewind(draft: &mut Draft, from_ms: u64) {
         for end in user.membership_ends.iter().filter(|end| early.contains(&end.expires_ms)) {
             let (is_local, listed) = groups.entry(end.group).or_insert_with(|| {
                 let group = draft.state.by_id::<Group>(end.group).unwrap_or_default();
-                (group.is_local, group.users.iter().map(|listed| listed.id).collect())
+                (group.is_local && !draft.state.has_list(&group), group.users.iter().map(|listed| listed.id).collect())
             });
             if !user.groups.contains(&end.number) && (*is_local || listed.contains(&user.id)) {
                 let change = MembersChanged { group: Some(end.group), added: vec![user.number], removed: Vec::new() };
@@ -243,9 +243,9 @@ fn set_on_membership(draft: &mut Draft, user: &User, name: &str, set: &SetEndDat
     if member.member_until_ms(group.number) == set.expires_ms {
         return Ok(());
     }
-    match group.directory {
-        Some(_) => put_local(draft, id, &BTreeMap::from([(set.user, set.expires_ms)]))?,
-        None => put_listed(draft, group, set.user, set.expires_ms),
+    match draft.state.has_list(&group) {
+        false => put_local(draft, id, &BTreeMap::from([(set.user, set.expires_ms)]))?,
+        true => put_listed(draft, group, set.user, set.expires_ms),
     }
     revision::next(draft, &format!("changed an end date of `{}`", user.user_name));
     Ok(())

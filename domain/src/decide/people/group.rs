@@ -40,6 +40,8 @@ pub(crate) fn create_in(draft: &mut Draft, directory: Id, fields: &GroupFields) 
         former_names: Vec::new(),
         denied_names: Vec::new(),
         disabled: false,
+        is_kept: false,
+        removed: Vec::new(),
         // Brokers create the groups of GitHub teams.
         is_local: !matches!(draft.actor.kind, ActorKind::Directory | ActorKind::Broker)
             && draft.state.supports(Feature::LocalGroups),
@@ -84,6 +86,9 @@ pub(crate) fn change_in(draft: &mut Draft, directory: Id, change: &ChangeGroup) 
         external_id: change.external_id.clone().unwrap_or_else(|| group.external_id.clone()),
         // A directory that writes to a group takes it over.
         is_local: group.is_local && draft.actor.kind != ActorKind::Directory,
+        is_kept: false,
+        users: Vec::new(),
+        removed: Vec::new(),
         ..group.clone()
     };
     if changed == group && added.is_empty() && removed.is_empty() {
@@ -190,11 +195,16 @@ fn check_external_id(id: &str) -> Result<(), Rejected> {
     }
 }
 
-fn check_display_name(draft: &Draft, directory: Id, name: &str, own: Option<Id>) -> Result<(), Rejected> {
+pub(super) fn check_characters(name: &str) -> Result<(), Rejected> {
     let length = name.chars().count();
     if length == 0 || length > NAME_CHARS_MAX * 2 || name.chars().any(char::is_control) {
         return Err(invalid("`displayName` must have 1 to 256 characters, none of them control characters"));
     }
+    Ok(())
+}
+
+fn check_display_name(draft: &Draft, directory: Id, name: &str, own: Option<Id>) -> Result<(), Rejected> {
+    check_characters(name)?;
     let other = draft.state.find::<Group>(IndexKey::scoped(directory, name)).is_some_and(|group| group.id != own);
     if other {
         return Err(Rejected::new(RejectedCode::Conflict, format!("group `{name}` already exists")));

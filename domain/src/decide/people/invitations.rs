@@ -146,9 +146,9 @@ mod tests {
         let before = replica.state.position().seq;
         replica.done(replica.owner(), import(&names, &["new", "empty", "Empty", "waiting"]));
         assert!(replica.state.position().seq - before < 220);
-        for (name, listed) in [("new", 0), ("empty", 100), ("waiting", 100)] {
+        for name in ["new", "empty", "waiting"] {
             let group = replica.state.group_named(name).unwrap();
-            assert_eq!((replica.state.members_of(&group).len(), group.users.len()), (100, listed), "{name}");
+            assert_eq!((replica.state.members_of(&group).len(), group.users.len()), (100, 100), "{name}");
         }
     }
 

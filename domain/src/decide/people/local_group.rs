@@ -1,22 +1,27 @@
-//! Groups that were created here, as one kind for every command.
+//! Groups that were created here: adding and removing single members, roles, and the migration to one kind.
 //!
-//! They are stored in two ways. A *list* is a configuration object, and can have users of any directory. A *local group*
-//! belongs to the local directory, and only it can have a role, so that neither a rollback nor another directory decides who
-//! is an administrator. A group moves from one to the other when it has to, and keeps its ID.
+//! Files, invitations, imports and forms all edit the same list of members, which [`user_list`] stores. While a group
+//! that invitations created has only local users, it belongs to the local directory, whose SCIM client may take it over.
+//!
+//! **Invariant:** a group with a role belongs to the local directory, so no other directory decides who is an
+//! administrator.
+//! **Invariant:** a group of the local directory is never pruned.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::local::{self, conflict};
 use super::{group, user_list};
-use crate::command::{ChangeGroup, GroupChanges, GroupFields, GroupMembers};
+use crate::command::{ChangeGroup, GroupChanges, GroupFields};
 use crate::decide::policy::revision;
-use crate::decide::policy::rollback::Rollback;
-use crate::decide::{Draft, check_name, invalid, not_found};
-use crate::end_date::{has_passed, is_later};
-use crate::limits::{GROUP_CHANGES_MAX, LISTED_USERS_MAX};
+use crate::decide::{Draft, check_name, invalid, legacy, not_found};
+use crate::end_date::has_passed;
+use crate::limits::{GROUP_CHANGES_MAX, GROUP_USERS_MAX, LISTED_USERS_MAX};
 use crate::rows::{AdminRole, Group, Reference, User};
 use crate::state::{IndexKey, Table, Unnamed};
 use crate::{Event, Feature, Id, Rejected, RejectedCode, State, spec};
+
+/// Removed members that a group remembers.
+const REMOVED_MAX: usize = 1_000;
 
 /// Adds a user to groups, which are created if they are missing, and removes the user from others.
 pub(crate) fn regroup(draft: &mut Draft, user: &User, changes: &GroupChanges) -> Result<(), Rejected> {
@@ -46,13 +51,14 @@ pub(crate) fn add_new_users(draft: &mut Draft, written: &str, users: &[&User]) -
         create(draft, written, first)?;
         return add_new_users(draft, written, others);
     };
-    if let Some(directory) = group.directory {
-        draft.need_role(group.role(), || format!("adding a member to `{}`", group.display_name))?;
+    draft.need_role(group.role(), || format!("adding a member to `{}`", group.display_name))?;
+    if let Some(directory) = group.directory.filter(|_| !draft.state.has_list(&group)) {
         let add = users.iter().map(|user| user.id()).collect();
         return group::change_in(draft, directory, &ChangeGroup { id: group.id(), add, ..Default::default() });
     }
     // Each takes the place of a deleted user of the same name.
     let names: BTreeSet<String> = users.iter().map(|user| user.user_name.to_ascii_lowercase()).collect();
+    let before = group.users.len();
     group.users.retain(|it| {
         it.directory != first.directory
             || !names.contains(&it.awaited().to_ascii_lowercase())
@@ -60,94 +66,71 @@ pub(crate) fn add_new_users(draft: &mut Draft, written: &str, users: &[&User]) -
     });
     let mut members: BTreeSet<_> = group.users.iter().map(|it| it.id).collect();
     group.users.extend(users.iter().copied().filter(|user| members.insert(user.id)).map(listed));
-    store_list(draft, &group)
+    store_list(draft, group, before)
 }
 
-/// Applies a `kind: Group` that has the name of a local group.
-pub(crate) fn put(draft: &mut Draft, old: Group, new: &spec::Group) -> Result<(), Rejected> {
-    let directory = local::directory(draft).id();
-    let local_user =
-        |name: &String| draft.state.user_named(name).ok().filter(|user| user.directory == old.directory)?.id;
-    let Some(ids) = new.users.iter().map(local_user).collect::<Option<Vec<Id>>>() else {
-        let name = into_list(draft, old)?.display_name;
-        return user_list::put(draft, &spec::Group { name, ..new.clone() }, None);
-    };
-    draft.need_role(old.role(), || format!("changing the members of `{}`", old.display_name))?;
-    draft.ids.push(old.id());
-    let written = super::end_date::of_members(new)?;
-    let mut dates = BTreeMap::new();
-    for (id, name) in ids.into_iter().zip(&new.users) {
-        // A user may be listed under two spellings.
-        let date = dates.entry(id).or_insert(0);
-        if is_later(*date, written[name.as_str()]) {
-            *date = written[name.as_str()];
-        }
-    }
-    let ids = dates.iter().filter(|(_, date)| !has_passed(**date, draft.now_ms())).map(|(id, _)| *id).collect();
-    group::change_in(
-        draft,
-        directory,
-        &ChangeGroup { id: old.id(), members: Some(GroupMembers { ids }), ..Default::default() },
-    )?;
-    super::end_date::put_local(draft, old.id(), &dates)
-}
-
-/// Returns to a list whose name a local group has now.
-pub(crate) fn roll_back(
-    draft: &mut Draft,
-    old: Group,
-    then: &spec::Group,
-    rollback: &Rollback,
-) -> Result<(), Rejected> {
-    if old.role() == AdminRole::Unspecified {
-        let restored = rollback.list(draft.state, &then.name);
-        into_list(draft, old)?;
-        return user_list::put(draft, then, restored);
-    }
-    let message = format!("another group is called `{}` now, and has a role: remove the role first", then.name);
-    if rollback.has_list(&old) { Ok(()) } else { Err(conflict(message)) }
-}
-
-/// Moves a list to the local directory, so that it can have a role.
+/// Moves a group to the local directory, so that it can have a role.
 pub(crate) fn into_local(draft: &mut Draft, list: Group) -> Result<Group, Rejected> {
-    check_has_no_twin(draft.state, &list)?;
-    let directory = local::directory(draft).id;
-    let is_local = |listed: &Reference| listed.id.and_then(|id| draft.state.by_id::<User>(id)?.directory) == directory;
-    if let Some(other) = list.users.iter().find(|listed| !is_local(listed)) {
-        return Err(only_local_users(&list, &format!("`{}` is not a local user", other.name)));
+    if !draft.state.supports(Feature::OneGroupKind) {
+        return legacy::local_group::into_local(draft, list);
     }
-    let dated = draft.state.rows::<User>().filter(|user| user.member_until_ms(list.number) != 0).map(|user| user.id());
-    let members = BTreeSet::from_iter(list.users.iter().filter_map(|listed| listed.id));
-    let removed = Vec::from_iter(dated.filter(|id| !members.contains(id)));
-    super::end_date::forget_members(draft, &list, &removed);
-    let group = Group { directory, is_local: true, users: Vec::new(), ..list };
+    check_has_no_twin(draft.state, &list)?;
+    let group = Group { directory: local::directory(draft).id, is_local: true, is_kept: true, ..list };
+    if let Some(other) = first_outsider(draft.state, &group) {
+        return Err(only_local_users(&group, &format!("`{}` is not a local user", other.name)));
+    }
     draft.emit(Event::GroupPut(group.clone()));
     revision::next(draft, "the group was given a role");
     Ok(group)
 }
 
-/// Makes a list of a local group, so that it can have users of other directories.
-fn into_list(draft: &mut Draft, group: Group) -> Result<Group, Rejected> {
-    if group.is_pushed() {
-        return Err(is_pushed(&group.display_name));
+/// Takes a changed group out of the local directory if it no longer fits there.
+pub(crate) fn placed(state: &State, group: Group) -> Result<Group, Rejected> {
+    if group.directory.is_none() || (group.is_kept && first_outsider(state, &group).is_none()) {
+        return Ok(group);
     }
-    if group.role() != AdminRole::Unspecified {
-        return Err(only_local_users(&group, "add each with `selvedge user create` first"));
+    match group.role() {
+        AdminRole::Unspecified => {}
+        _ if group.is_kept => return Err(only_local_users(&group, "add each with `selvedge user create` first")),
+        _ => return Err(invalid(format!("group `{}` has a role, so `prune` must be false", group.display_name))),
     }
-    check_has_no_twin(draft.state, &group)?;
-    check_name(&group.display_name)?;
-    let dated = |user: &User| Reference { expires_ms: user.member_until_ms(group.number), ..listed(user) };
-    let users = draft.state.members_of(&group).iter().map(dated).collect();
-    let list = Group { directory: None, is_local: false, users, ..group };
-    draft.emit(Event::GroupPut(list.clone()));
-    Ok(list)
+    if state.is_taken::<Group>(IndexKey::name(&group.display_name), group.id) {
+        return Err(has_twin(&group));
+    }
+    Ok(Group { directory: None, is_local: false, ..group })
+}
+
+/// When version 5 is finalised: lists the members of the local directory's own groups. Nobody joins or leaves.
+pub(crate) fn migrate(draft: &mut Draft) {
+    let Some(local) = draft.state.local_directory() else { return };
+    let own = draft.state.rows_of::<Group>(local.id(), 0).filter(|group| group.is_local);
+    let mut groups = BTreeMap::from_iter(own.map(|group| (group.number, Group { is_kept: true, ..group })));
+    for user in draft.state.rows_of::<User>(local.id(), 0) {
+        // An expired membership is listed too, so that a file cannot revive it.
+        let expired = user.membership_ends.iter().filter(|end| has_passed(end.expires_ms, draft.now_ms()));
+        for number in BTreeSet::from_iter(user.groups.iter().copied().chain(expired.map(|end| end.number))) {
+            if let Some(group) = groups.get_mut(&number) {
+                group.users.push(Reference { expires_ms: user.member_until_ms(number), ..listed(&user) });
+            }
+        }
+    }
+    groups.into_values().for_each(|group| draft.emit(Event::GroupPut(group)));
+}
+
+/// A member who is, or could turn out to be, a user of another directory than the group's.
+fn first_outsider<'a>(state: &State, group: &'a Group) -> Option<&'a Reference> {
+    // The directory is the third field.
+    let is_outsider = |id: Id| state.head::<User>(Table::User, id, 3).is_some_and(|it| it.directory != group.directory);
+    group.users.iter().find(|listed| listed.id.is_none_or(is_outsider))
 }
 
 fn set_member(draft: &mut Draft, group: Group, user: &User, joins: bool) -> Result<(), Rejected> {
-    if let Some(directory) = group.directory.filter(|_| group.directory == user.directory || !joins) {
-        if joins {
-            draft.need_role(group.role(), || format!("adding a member to `{}`", group.display_name))?;
-        }
+    let has_list = draft.state.has_list(&group);
+    let is_at_home = group.directory == user.directory;
+    if joins && is_at_home {
+        draft.need_role(group.role(), || format!("adding a member to `{}`", group.display_name))?;
+    }
+    if let Some(directory) = group.directory.filter(|_| !has_list && (is_at_home || !joins)) {
         let (add, remove) = if joins { (vec![user.id()], Vec::new()) } else { (Vec::new(), vec![user.id()]) };
         let before = draft.state.position();
         group::change_in(draft, directory, &ChangeGroup { id: group.id(), add, remove, ..Default::default() })?;
@@ -161,7 +144,11 @@ fn set_member(draft: &mut Draft, group: Group, user: &User, joins: bool) -> Resu
         }
         return Ok(());
     }
-    let mut list = if group.directory.is_some() { into_list(draft, group)? } else { group };
+    if group.is_pushed() {
+        return Err(is_pushed(&group.display_name));
+    }
+    let mut list = if has_list { group } else { legacy::local_group::into_list(draft, group)? };
+    let before = list.users.len();
     if joins {
         list.users.retain(|listed| listed.id != user.id || !has_passed(listed.expires_ms, draft.now_ms()));
     }
@@ -175,19 +162,27 @@ fn set_member(draft: &mut Draft, group: Group, user: &User, joins: bool) -> Resu
             && it.awaited().eq_ignore_ascii_case(&user.user_name)
             && !crate::policy::is_there(draft.state, it)
     };
+    list.removed.retain(|it| it.id != user.id && !(joins && it.name.eq_ignore_ascii_case(&user.user_name)));
+    if !joins && draft.state.supports(Feature::OneGroupKind) && draft.state.is_privileged_group(list.id()) {
+        list.removed.extend(list.users.iter().filter(|listed| listed.id == user.id).cloned());
+        list.removed.drain(..list.removed.len().saturating_sub(REMOVED_MAX));
+    }
     list.users.retain(|listed| listed.id != user.id && !is_predecessor(listed));
     list.users.extend(joins.then(|| listed(user)));
-    store_list(draft, &list)?;
+    store_list(draft, list, before)?;
     revision::next(draft, &format!("changed the groups of `{}`", user.user_name));
     Ok(())
 }
 
-fn store_list(draft: &mut Draft, list: &Group) -> Result<(), Rejected> {
-    if list.users.len() > LISTED_USERS_MAX {
-        let message = format!("group `{}` can have at most {LISTED_USERS_MAX} users", list.display_name);
+/// `before` is the number of users that it listed so far. A migrated group may exceed the limit, but cannot grow then.
+fn store_list(draft: &mut Draft, list: Group, before: usize) -> Result<(), Rejected> {
+    let most = draft.state.group_users_max();
+    if list.users.len() > most.max(before) {
+        let message = format!("group `{}` can have at most {most} users", list.display_name);
         return Err(Rejected::new(RejectedCode::Limit, message));
     }
-    user_list::store(draft, list);
+    let list = placed(draft.state, list)?;
+    user_list::store(draft, &list);
     Ok(())
 }
 
@@ -206,37 +201,80 @@ fn create(draft: &mut Draft, written: &str, user: &User) -> Result<(), Rejected>
         }
         _ => return Err(is_pushed(name)),
     }
-    if let Some(local) = draft.state.local_directory().filter(|local| local.id == user.directory) {
+    let local = draft.state.local_directory().filter(|local| local.id == user.directory);
+    if let Some(local) = local.as_ref().filter(|_| !draft.state.supports(Feature::OneGroupKind)) {
         let fields = GroupFields { display_name: name.to_owned(), members: vec![user.id()], ..Default::default() };
         return group::create_in(draft, local.id(), &fields);
     }
-    check_name(name)?;
-    let list = spec::Group { name: name.to_owned(), users: vec![user.user_name.clone()], ..Default::default() };
-    user_list::put(draft, &list, Some(vec![listed(user)]))?;
+    let mut list = spec::Group { name: name.to_owned(), users: vec![user.user_name.clone()], ..Default::default() };
+    match local {
+        Some(local) => (list.name, list.prune) = (format!("{}/{name}", local.name), Some(false)),
+        None => check_name(name)?,
+    }
+    user_list::put(draft, &list, Some(vec![listed(user)]), None)?;
     revision::next(draft, &format!("changed the groups of `{}`", user.user_name));
     Ok(())
 }
 
-fn listed(user: &User) -> Reference {
+pub(crate) fn listed(user: &User) -> Reference {
     Reference { kind: "User".to_owned(), id: user.id, name: user.user_name.clone(), ..Reference::default() }
 }
 
-fn check_has_no_twin(state: &State, group: &Group) -> Result<(), Rejected> {
+pub(crate) fn check_has_no_twin(state: &State, group: &Group) -> Result<(), Rejected> {
     match state.editable_groups(&group.display_name).len() {
         ..=1 => Ok(()),
-        _ => Err(conflict(format!("two groups are called `{}`: delete one of them first", group.display_name))),
+        _ => Err(has_twin(group)),
     }
+}
+
+fn has_twin(group: &Group) -> Rejected {
+    conflict(format!("two groups are called `{}`: delete one of them first", group.display_name))
 }
 
 fn is_pushed(name: &str) -> Rejected {
     conflict(format!("the group `{name}` belongs to a directory: add the user there, or choose another name"))
 }
 
-fn only_local_users(group: &Group, detail: &str) -> Rejected {
+pub(crate) fn only_local_users(group: &Group, detail: &str) -> Rejected {
     invalid(format!("with a role, the group `{}` can have only local users: {detail}", group.display_name))
 }
 
 impl State {
+    /// Returns true if a group's row lists its members, which makes it a configuration object.
+    pub fn has_list(&self, group: &Group) -> bool {
+        group.directory.is_none() || (group.is_local && self.supports(Feature::OneGroupKind))
+    }
+
+    /// The groups that are configuration objects.
+    pub fn listed_groups(&self) -> impl Iterator<Item = Group> + '_ {
+        let local = self.local_directory().filter(|_| self.supports(Feature::OneGroupKind));
+        let directories = [Id::default()].into_iter().chain(local.map(|it| it.id()));
+        directories.flat_map(|id| self.rows_of::<Group>(id, 0)).filter(|group| !group.is_pushed())
+    }
+
+    /// The configuration object that a `kind: Group` of this name stands for.
+    pub fn listed_group(&self, name: &str) -> Option<Group> {
+        match self.supports(Feature::OneGroupKind) {
+            true => self.by_id::<Group>(self.editable_group_ids(name).pop()?).filter(|group| !group.is_pushed()),
+            false => self.find(IndexKey::name(name)),
+        }
+    }
+
+    /// A group as users write it.
+    pub fn group_spec(&self, group: &Group) -> spec::Group {
+        spec::Group {
+            name: self.unique_name(group),
+            users: group.users.iter().map(|user| crate::policy::name_now(self, user)).collect(),
+            expires: self.member_end_dates(group),
+            prune: group.is_kept.then_some(false),
+            ..spec::Group::default()
+        }
+    }
+
+    pub(crate) fn group_users_max(&self) -> usize {
+        if self.supports(Feature::OneGroupKind) { GROUP_USERS_MAX } else { LISTED_USERS_MAX }
+    }
+
     /// The groups that a name means when a user's groups are changed: two if it is the bare name of twins.
     pub fn editable_groups(&self, written: &str) -> Vec<Group> {
         self.editable_group_ids(written).into_iter().filter_map(|id| self.by_id(id)).collect()
@@ -250,11 +288,6 @@ impl State {
             .find_id(Table::Group, &IndexKey::name(name))
             .filter(|_| self.supports(Feature::LocalGroups) && (name == written || local.is_none()));
         local.into_iter().chain(list).collect()
-    }
-
-    /// The local group that a `kind: Group` of this name stands for. The bare name of twins means the list.
-    pub(crate) fn local_group(&self, name: &str) -> Option<Group> {
-        self.editable_groups(name).pop().filter(|group| group.is_local)
     }
 
     /// A name without `local/`.

@@ -94,6 +94,9 @@ pub(crate) fn update(
         bar::keep(draft, &user, draft.next_id());
         user_list::remember_name(draft, &user);
     }
+    // A leaver who is moved aside leaves their tests to whoever takes the name.
+    let follows = is_renamed && fields.active && draft.state.supports(Feature::TestsFollowUsers);
+    let tests = if follows { reference::tests_of(draft.state, &user) } else { Vec::new() };
     let mut changed = releases || user.active != fields.active;
     user.active = fields.active;
     for (is, should) in [
@@ -125,6 +128,7 @@ pub(crate) fn update(
         account::void(draft, id);
     }
     if is_renamed {
+        reference::rename_in_tests(draft, id, tests);
         reference::appeared(draft, "User", Some(directory), &fields.user_name);
     }
     Ok(())

@@ -1,77 +1,168 @@
-//! Groups that administrators define as lists of users, for those that no directory has.
+//! The lists of members of the groups that were created here.
 //!
 //! **Invariant:** a list admits the person who had a name when it was written, or the first who gets it; never a later
 //! person of the same name. Where a policy takes access away from the list, it takes it from that later person too.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use super::local_group;
 use crate::command::{PolicyReference, Rejected, RejectedCode};
 use crate::decide::policy::reference;
-use crate::decide::{Draft, invalid, not_found};
+use crate::decide::policy::rollback::Rollback;
+use crate::decide::{Draft, check_name, invalid, legacy, not_found};
+use crate::end_date::{has_passed, is_later};
 use crate::event::{Deleted, Event, MembersChanged};
 use crate::id::Id;
-use crate::limits::LISTED_USERS_MAX;
-use crate::rows::{Directory, Group, LISTED, ListedUser, Members, Reference, User};
+use crate::rows::{AdminRole, Directory, Group, LISTED, ListedUser, Members, Reference, User};
 use crate::state::{IndexKey, Shared, State, Table, Unnamed, decoded};
 use crate::{Feature, spec};
 
 /// Creates or replaces a group. `restored` has its users in the revision that a rollback returns to.
-pub(crate) fn put(draft: &mut Draft, group: &spec::Group, restored: Option<Vec<Reference>>) -> Result<(), Rejected> {
+pub(crate) fn put(
+    draft: &mut Draft,
+    group: &spec::Group,
+    restored: Option<Vec<Reference>>,
+    rollback: Option<&Rollback>,
+) -> Result<(), Rejected> {
+    let rollback = rollback.filter(|_| draft.state.supports(Feature::OneGroupKind));
+    let then = rollback.and_then(|it| it.state().listed_group(&group.name));
+    // In a rollback, a group that was there next to this one does not take its place.
+    let is_other = |old: &Group| {
+        then.as_ref().is_some_and(|then| then.id != old.id)
+            && rollback.is_some_and(|it| it.state().group_head(old.id()).is_some())
+    };
+    let old = draft.state.listed_group(&group.name).filter(|old| !is_other(old));
+    let mut row = match &old {
+        Some(old) => old.clone(),
+        None => empty(draft, group, then.as_ref(), restored.is_some())?,
+    };
     let name = &group.name;
-    if name.contains('/') {
-        return Err(invalid(format!("group `{name}`: the name must not contain `/`")));
-    }
-    if group.users.len() > LISTED_USERS_MAX {
-        let message = format!("group `{name}`: at most {LISTED_USERS_MAX} users; a directory can have larger groups");
+    let most = draft.state.group_users_max();
+    if group.users.len() > most.max(row.users.len()) {
+        let message = format!("group `{name}`: at most {most} users; a directory can have larger groups");
         return Err(Rejected::new(RejectedCode::Limit, message));
     }
-    let old = draft.state.find::<Group>(IndexKey::name(name));
-    let pushed = |directory: &Directory| draft.state.is_taken::<Group>(IndexKey::scoped(directory.id(), name), None);
-    // A rollback may bring back the twin of a directory's group.
-    if old.is_none()
-        && !(restored.is_some() && draft.state.supports(Feature::LocalGroups))
-        && let Some(directory) = draft.state.rows::<Directory>().find(pushed)
-    {
-        let message = format!("group `{name}`: directory `{}` already has a group of this name", directory.name);
-        return Err(Rejected::new(RejectedCode::Conflict, message));
+    // Of two entries with one name, the later counts.
+    let known = restored.clone().unwrap_or_else(|| [&row.removed[..], &row.users].concat());
+    let mut users = listed(draft, group, &known, row.is_kept)?;
+    if rollback.is_some() && row.role() != AdminRole::Unspecified {
+        keep_only_present(&mut users, &row.users);
+    } else if restored.is_none() && draft.state.supports(Feature::OneGroupKind) {
+        keep_expired(&mut users, &row.users, draft.now_ms());
     }
-    let users =
-        listed(draft, group, restored.as_ref().or(old.as_ref().map(|old| &old.users)).map_or(&[], Vec::as_slice))?;
-    let now_ms = draft.now_ms();
-    let row = match &old {
-        Some(old) => Group { display_name: name.clone(), users, ..old.clone() },
-        None => {
-            let number = draft.state.meta.group_number_next;
-            draft.state.meta.group_number_next += 1;
-            let id = Some(draft.next_id());
-            Group { id, number, display_name: name.clone(), created_ms: now_ms, users, ..Group::default() }
+    // Invitations decide the order and spelling of such a group's members, and a file need not agree with them.
+    if !row.is_kept || memberships(&users) != memberships(&row.users) {
+        if users != row.users && restored.is_none() {
+            row.removed.clear();
         }
-    };
+        row.users = users;
+    }
+    let is_kept = group.prune.map(|prune| !prune);
+    let was_kept = then.map(|then| then.is_kept || row.role() != AdminRole::Unspecified);
+    row.is_kept = was_kept.or(is_kept).unwrap_or(row.is_kept);
+    if row.directory.is_none() && !name.contains('/') {
+        row.display_name.clone_from(name);
+    }
     draft.ids.push(row.id());
     if old.as_ref() == Some(&row) {
         return Ok(());
     }
+    draft.need_role(row.role(), || format!("changing the members of `{name}`"))?;
+    let row = local_group::placed(draft.state, row)?;
     store(draft, &row);
     if old.is_none() {
-        let waiting = reference::awaiting(draft, "Group", None, name);
+        let waiting = reference::awaiting(draft, "Group", row.directory, &row.display_name);
         waiting.into_iter().for_each(|policy| draft.emit(Event::PolicyPut(policy)));
     }
     Ok(())
 }
 
+/// A new group without members. It belongs to the local directory if its name says so, or if it did `then`.
+fn empty(draft: &mut Draft, group: &spec::Group, then: Option<&Group>, may_be_twin: bool) -> Result<Group, Rejected> {
+    let state = &*draft.state;
+    let is_one_kind = state.supports(Feature::OneGroupKind);
+    let name = if is_one_kind { state.without_local_prefix(&group.name) } else { &group.name };
+    // An export may be applied to a cluster that has no local directory yet.
+    let name = name.strip_prefix("local/").filter(|_| is_one_kind).unwrap_or(name);
+    if name.contains('/') && then.is_none() {
+        return Err(invalid(format!("group `{name}`: the name must not contain `/`")));
+    }
+    if group.prune == Some(false) || then.is_some() {
+        // Invitations allow more characters than files.
+        super::group::check_characters(name)?;
+    } else if is_one_kind {
+        check_name(name)?;
+    }
+    let is_taken = |directory: Id| state.is_taken::<Group>(IndexKey::scoped(directory, name), None);
+    let is_qualified = name != group.name;
+    let local = state.local_directory().filter(|local| !is_taken(local.id()));
+    let directory = local.filter(|_| is_qualified || then.is_some_and(|it| it.is_local)).and_then(|local| local.id);
+    if directory.is_none() && is_taken(Id::default()) {
+        return Err(Rejected::new(RejectedCode::Conflict, format!("another group is called `{name}` now")));
+    }
+    // A rollback may bring back the twin of a directory's group.
+    if directory.is_none()
+        && !(may_be_twin && state.supports(Feature::LocalGroups))
+        && let Some(directory) = state.rows::<Directory>().find(|directory| is_taken(directory.id()))
+    {
+        let message = format!("group `{name}`: directory `{}` already has a group of this name", directory.name);
+        return Err(Rejected::new(RejectedCode::Conflict, message));
+    }
+    let row = Group {
+        id: Some(draft.next_id()),
+        number: state.meta.group_number_next,
+        directory,
+        is_local: directory.is_some(),
+        display_name: name.to_owned(),
+        created_ms: draft.now_ms(),
+        ..Group::default()
+    };
+    draft.state.meta.group_number_next += 1;
+    Ok(row)
+}
+
+/// A rollback never adds to a group with a role, and never extends a membership of it.
+fn keep_only_present(users: &mut Vec<Reference>, present: &[Reference]) {
+    let dates = BTreeMap::from_iter(present.iter().map(|it| (it.id, it.expires_ms)));
+    users.retain_mut(|user| {
+        let Some(&expires_ms) = dates.get(&user.id) else { return false };
+        if is_later(user.expires_ms, expires_ms) {
+            user.expires_ms = expires_ms;
+        }
+        true
+    });
+}
+
+/// A file without a date does not revive a membership that has ended.
+fn keep_expired(users: &mut [Reference], present: &[Reference], now_ms: u64) {
+    let expired = present.iter().filter(|it| has_passed(it.expires_ms, now_ms));
+    let dates = BTreeMap::from_iter(expired.filter_map(|it| Some((it.id?, it.expires_ms))));
+    for user in users.iter_mut().filter(|user| user.expires_ms == 0) {
+        user.expires_ms = user.id.and_then(|id| dates.get(&id)).map_or(0, |date| *date);
+    }
+}
+
+/// Who is listed and until when, without order and spelling.
+fn memberships(users: &[Reference]) -> BTreeSet<(Result<Id, &str>, u64)> {
+    users.iter().map(|it| (it.id.ok_or(it.awaited()), it.expires_ms)).collect()
+}
+
 /// Writes a list that has changed, and its members.
 pub(crate) fn store(draft: &mut Draft, list: &Group) {
     draft.emit(Event::GroupPut(Group { modified_ms: draft.now_ms(), version: list.version + 1, ..list.clone() }));
-    update_members(draft, list);
+    let removed = update_members(draft, list);
+    if draft.state.supports(Feature::OneGroupKind) && !removed.is_empty() {
+        let listed = BTreeSet::from_iter(list.users.iter().filter_map(|it| it.id));
+        let ids = removed.into_iter().filter_map(|number| draft.state.find_id(Table::User, &IndexKey::Number(number)));
+        let unlisted = Vec::from_iter(ids.filter(|id| !listed.contains(id)));
+        super::end_date::forget_members(draft, list, &unlisted);
+    }
 }
 
 /// Deletes a group that was created here. Policies that name it wait for a new one.
 pub(crate) fn delete(draft: &mut Draft, name: &str) -> Result<(), Rejected> {
-    let group = draft
-        .state
-        .find::<Group>(IndexKey::name(name))
-        .or_else(|| draft.state.local_group(name))
-        .ok_or_else(|| not_found("Group", name))?;
+    let group = draft.state.listed_group(name).or_else(|| legacy::local_group::named(draft.state, name));
+    let group = group.ok_or_else(|| not_found("Group", name))?;
     draft.need_role(group.role(), || format!("deleting the group `{name}`"))?;
     let (id, name) = (group.id(), group.display_name);
     draft.emit(Event::Deleted(Deleted { table: Table::Group as u32, id: Some(id), name: name.clone() }));
@@ -80,11 +171,20 @@ pub(crate) fn delete(draft: &mut Draft, name: &str) -> Result<(), Rejected> {
     Ok(())
 }
 
-/// The users of a list. Each name stays with the person who had it in the list before.
-fn listed(draft: &Draft, group: &spec::Group, old: &[Reference]) -> Result<Vec<Reference>, Rejected> {
+/// The users of a list. Each name stays with the person who had it in the list before; with
+/// `any_spelling`, also if it is written in another case, or with or without `local/`.
+fn listed(
+    draft: &Draft,
+    group: &spec::Group,
+    old: &[Reference],
+    any_spelling: bool,
+) -> Result<Vec<Reference>, Rejected> {
     let written: Vec<PolicyReference> =
         group.users.iter().map(|name| PolicyReference { kind: "User".to_owned(), name: name.clone() }).collect();
-    let before = reference::matched(draft.state, old, &written);
+    let mut before = reference::matched(draft.state, old, &written);
+    if any_spelling && before.contains(&None) {
+        match_spellings(draft.state, old, &group.users, &mut before);
+    }
     let dates = super::end_date::of_members(group)?;
     let (mut users, mut seen) = (Vec::new(), BTreeSet::new());
     for (PolicyReference { kind, name }, before) in written.iter().zip(before) {
@@ -106,13 +206,28 @@ fn listed(draft: &Draft, group: &spec::Group, old: &[Reference]) -> Result<Vec<R
     Ok(users)
 }
 
-/// Makes the members of a group those of its list.
-fn update_members(draft: &mut Draft, group: &Group) {
+/// Gives the names that have no entry yet those of the remaining `old` entries that are only spelt differently.
+fn match_spellings<'a>(state: &State, old: &'a [Reference], names: &[String], found: &mut [Option<&'a Reference>]) {
+    let prefix = state.local_directory().map(|local| format!("{}/", local.name.to_lowercase()));
+    let folded = |name: &str| {
+        let name = name.to_lowercase();
+        prefix.as_ref().and_then(|prefix| name.strip_prefix(prefix)).map_or(name.clone(), str::to_owned)
+    };
+    let taken = BTreeSet::from_iter(found.iter().flatten().filter_map(|it| it.id));
+    let remaining = old.iter().filter(|it| it.id.is_some_and(|id| !taken.contains(&id)));
+    let by_name = BTreeMap::from_iter(remaining.flat_map(|it| [(folded(&it.name), it), (folded(it.awaited()), it)]));
+    for (name, place) in names.iter().zip(found).filter(|(_, place)| place.is_none()) {
+        *place = by_name.get(&folded(name)).copied();
+    }
+}
+
+/// Makes the members of a group those of its list. Returns the numbers of those who have left.
+fn update_members(draft: &mut Draft, group: &Group) -> Vec<u32> {
     let mut will = BTreeSet::new();
     for listed in &group.users {
         let Some(row) = listed.id.and_then(|id| draft.state.stored(Table::User, &id.key())) else { continue };
         let user: ListedUser = decoded(row);
-        if !crate::end_date::has_passed(listed.expires_ms, draft.now_ms()) {
+        if !has_passed(listed.expires_ms, draft.now_ms()) {
             will.insert(user.number);
         }
         if listed.expires_ms != 0 || !user.membership_ends.is_empty() {
@@ -125,16 +240,22 @@ fn update_members(draft: &mut Draft, group: &Group) {
     let (added, removed): (Vec<u32>, Vec<u32>) =
         (will.difference(&is).copied().collect(), is.difference(&will).copied().collect());
     if !added.is_empty() || !removed.is_empty() {
-        draft.emit(Event::MembersChanged(MembersChanged { group: group.id, added, removed }));
+        draft.emit(Event::MembersChanged(MembersChanged { group: group.id, added, removed: removed.clone() }));
     }
+    removed
 }
 
 /// Before a user gives up their name: the lists remember the directory and the last name, by which a namesake is recognised.
 pub(crate) fn remember_name(draft: &mut Draft, user: &User) {
-    if !draft.is_cautious() || draft.state.count_of::<Group>(Id::default()) == 0 {
+    if !draft.is_cautious() {
         return;
     }
-    let lists: Vec<Group> = draft.state.groups_of(user).filter(|group| group.directory.is_none()).collect();
+    let is_one_kind = draft.state.supports(Feature::OneGroupKind);
+    let dated = user.membership_ends.iter().map(|end| end.group).filter(|_| is_one_kind);
+    let mut ids = Vec::from_iter(draft.state.group_ids_of(user));
+    ids.extend(Vec::from_iter(dated.filter(|id| !ids.contains(id))));
+    let groups = ids.into_iter().filter_map(|id| draft.state.by_id::<Group>(id));
+    let lists = Vec::from_iter(groups.filter(|group| draft.state.has_list(group)));
     let names = reference::names_of(draft.state, user.directory, &user.user_name);
     for mut list in lists {
         // An earlier name that somebody else has now must go on denying them.
@@ -158,7 +279,7 @@ pub(crate) fn remember_name(draft: &mut Draft, user: &User) {
 impl State {
     /// The lists that have a deleted or renamed user with this user's name. `own` are the groups that the user is in.
     pub(crate) fn lists_of_namesakes(&self, user: &User, own: &[Id]) -> Vec<Id> {
-        if self.count_of::<Group>(Id::default()) == 0 {
+        if self.count_of::<Group>(Id::default()) == 0 && !self.is_local_user(user) {
             return Vec::new();
         }
         let names = reference::names_of(self, user.directory, &user.user_name);

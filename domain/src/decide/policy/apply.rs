@@ -9,8 +9,9 @@ use crate::Feature;
 use crate::command::{Apply, CompiledPolicy, PolicyReference, Rejected, RejectedCode, SealedField};
 use crate::decide::audit::channel;
 use crate::decide::cluster::secret;
+use crate::decide::legacy::local_group;
 use crate::decide::machines::{agent, join_rule, posture, site};
-use crate::decide::people::{directory, lifetime, local_group, user_list};
+use crate::decide::people::{directory, lifetime, user_list};
 use crate::decide::{Draft, check_name, invalid, not_found};
 use crate::event::{Deleted, Event};
 use crate::id::Id;
@@ -238,14 +239,16 @@ fn put(
 ) -> Result<(), Rejected> {
     let name = object.key().name;
     if let Object::Group(new) = object
-        && let Some(old) = draft.state.local_group(&name)
+        && let Some(old) = local_group::named(draft.state, &name)
     {
         return match rollback {
             Some(rollback) => local_group::roll_back(draft, old, new, rollback),
             None => local_group::put(draft, old, new),
         };
     }
-    check_name(&name)?;
+    if !matches!(object, Object::Group(_)) || !draft.state.supports(Feature::OneGroupKind) {
+        check_name(&name)?;
+    }
     match object {
         Object::Region(region) => {
             let (latitude, longitude) = (region.latitude, region.longitude);
@@ -319,7 +322,7 @@ fn put(
         Object::Posture(profile) => posture::put(draft, profile)?,
         Object::Group(group) => {
             let restored = rollback.and_then(|rollback| rollback.list(draft.state, &name));
-            user_list::put(draft, group, restored)?;
+            user_list::put(draft, group, restored, rollback)?;
         }
         Object::Site(site) => site::put_site(draft, site)?,
         Object::Workload(workload) => site::put_workload(draft, workload)?,

@@ -295,7 +295,7 @@ fn a_rollback_brings_back_a_deleted_local_group_with_its_members() {
     replica.done(replica.owner(), Body::Apply(Apply { deletes, ..Apply::default() }));
     for (number, name) in [(number, "sales"), (number + 1, "revenue")] {
         let list = replica.state.at_revision(number).unwrap().group_named(name).unwrap();
-        assert_eq!((list.directory, list.users[0].name.as_str()), (None, "ann"));
+        assert_eq!((list.is_kept, list.users[0].name.as_str()), (true, "ann"));
     }
     let puts = objects("{kind: Group, name: revenue, users: [ann]}");
     replica.done(replica.owner(), Body::Apply(Apply { puts, restores: Some(number + 1), ..Apply::default() }));

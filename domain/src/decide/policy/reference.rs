@@ -204,7 +204,8 @@ fn is_same(state: &State, old: &Policy, new: &Policy) -> bool {
     let is_short = |policy: &Policy| policy.allow.is_some() || policy.deny.is_some();
     is_short(old) == is_short(new)
         // An administrator who applies a deny relies on it, so its lead must lose it.
-        && (new.deny.is_none() || old.scope == new.scope)
+        && (old.scope == new.scope
+            || (new.deny.is_none() && (new.scope.is_none() || !state.supports(Feature::LeadOwnership))))
         && old.tests == new.tests
         && old.expires_ms == new.expires_ms
         && (old.mode, &old.template, old.references.len()) == (new.mode, &new.template, new.references.len())
@@ -274,6 +275,31 @@ pub(crate) fn appeared_among(
         let names = names_of(draft.state, directory, name);
         user_list::appeared(draft, &names);
     }
+}
+
+/// The policies with tests about a user, each with the positions of those tests.
+pub(crate) fn tests_of(state: &State, user: &rows::User) -> Vec<(Policy, Vec<usize>)> {
+    let names = names_of(state, user.directory, &user.user_name).into_iter();
+    let ids = names
+        .flat_map(|name| Vec::from_iter(state.ids_sharing(Table::Policy, &Shared::awaited(Policy::TESTED, &name))));
+    let with_positions = |policy: Policy| {
+        let own = (0..policy.tests.len()).filter(|at| state.user_id_named(&policy.tests[*at].user).ok() == user.id);
+        let own = Vec::from_iter(own);
+        (!own.is_empty()).then_some((policy, own))
+    };
+    BTreeSet::from_iter(ids).into_iter().filter_map(|id| state.by_id(id)).filter_map(with_positions).collect()
+}
+
+/// After a rename: writes the user's new name into the tests from [`tests_of`], which would be skipped otherwise.
+pub(crate) fn rename_in_tests(draft: &mut Draft, user: Id, tests: Vec<(Policy, Vec<usize>)>) {
+    let renamed = |(mut policy, own): (Policy, Vec<usize>)| {
+        for at in own {
+            policy.tests[at].user = name_now(draft.state, &bound("User", &policy.tests[at].user, user));
+        }
+        policy
+    };
+    let policies = tests.into_iter().map(renamed).collect();
+    put_all(draft, policies);
 }
 
 /// The names by which policies can refer to an object.

@@ -44,8 +44,8 @@ pub(crate) fn reversed(
         renamed.insert(id);
         renames.push(Edit::rename(key.kind, &name, &key.name));
     }
-    // A local group is missing from the earlier objects although it existed.
-    let was_local = |id: Id| then.by_id::<Group>(id).is_some_and(|group| group.is_local);
+    // A group may be missing from the earlier objects although it existed: before its migration, or for an older CLI.
+    let was_local = |id: Id| then.group_without_users(id).is_some_and(|group| group.is_local || group.is_kept);
     deletes.retain(|key| !now.id_of(key).is_some_and(|id| renamed.contains(&id) || was_local(id)));
     Ok(renames)
 }
@@ -214,7 +214,9 @@ fn check_group_name(
                 policy.name
             )));
         }
-        if let Some(name) = [group.display_name.as_str(), new].into_iter().find(|name| compares(policy, name)) {
+        if let Some(name) =
+            [group.display_name.as_str(), new].into_iter().find(|name| state.compares_groups(policy, name))
+        {
             return Err(conflict(format!(
                 "policy `{}` compares the attribute `groups` with `{name}`, so the rename would change access: \
                  make it name the group itself first",
@@ -230,20 +232,6 @@ fn check_group_name(
         ))),
         None => Ok(()),
     }
-}
-
-/// Returns true if a policy reads the attribute `groups` and has a text, which may also mean a provider's claim.
-fn compares(policy: &Policy, text: &str) -> bool {
-    // Each text of a template is between quotes. Denies ignore case and surrounding spaces.
-    let has = |text: &str| {
-        let quoted = serde_json::Value::from(text).to_string().to_lowercase();
-        let mut values = policy.template.split("\"Value\":\"").skip(1);
-        values.any(|rest| {
-            let rest = rest.trim_start().to_lowercase();
-            rest.strip_prefix(&quoted[1..quoted.len() - 1]).is_some_and(|end| end.trim_start().starts_with('"'))
-        })
-    };
-    policy.template.contains("\"getTag\"") && has(crate::policy::GROUPS) && has(text)
 }
 
 /// Policy tests and owners of applications, which can find a group by its name alone.

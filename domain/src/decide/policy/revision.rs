@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use prost::Message as _;
-
+use crate::Feature;
 use crate::decide::Draft;
+use crate::decide::legacy::local_group;
 use crate::event::Event;
 use crate::id::Id;
-use crate::limits::{LISTED_USERS_MAX, REVISIONS_BYTES_MAX, REVISIONS_MAX};
+use crate::limits::{REVISIONS_BYTES_MAX, REVISIONS_MAX};
 use crate::rows::{self, Replaced, Revision};
-use crate::state::{IndexKey, State, Table, decoded};
+use crate::state::{State, Table, decoded};
 
 /// First rules version that keeps earlier revisions.
 const KEPT_SINCE: u32 = 2;
@@ -49,24 +49,27 @@ fn record(draft: &mut Draft, reason: &str, version_before: u32) {
 /// Configuration objects that the command has changed since the last revision, as they were before.
 fn replaced(draft: &mut Draft) -> Vec<Replaced> {
     let (mut seen, mut replaced) = (BTreeSet::new(), Vec::new());
-    let mut members = members_of_deleted_groups(draft);
+    let is_one_kind = draft.state.supports(Feature::OneGroupKind);
+    let mut members = if is_one_kind { BTreeMap::new() } else { local_group::members_of_deleted_groups(draft) };
     for (change, before) in draft.since_revision() {
         let Some(table) = Table::from_number(change.table) else { continue };
         if !seen.insert((change.table, &change.key)) {
             continue;
         }
         let after = draft.state.stored(table, &change.key);
-        if let (Table::Group, Some(before), None) = (table, before, after) {
-            replaced.extend(deleted_local_group(draft.state, decoded(before), &mut members));
+        if let (Table::Group, Some(before), None, false) = (table, before, after, is_one_kind) {
+            replaced.extend(local_group::deleted_local_group(draft.state, decoded(before), &mut members));
         }
         let versions = before.as_ref().zip(after);
         let transition = versions.and_then(|(before, after)| rows::Transition::between(table, before, after));
-        // Of a local group, only these changes and its deletion are kept.
+        // Of a group without a list, only these changes and its deletion are kept.
         let local_group = || {
             let row = decoded::<rows::Group>(before.as_ref().filter(|_| transition.is_some())?);
             Some((row.id(), row.display_name))
         };
-        let Some((id, name)) = before.as_ref().or(after).and_then(|row| named(table, row)).or_else(local_group) else {
+        let Some((id, name)) =
+            before.as_ref().or(after).and_then(|row| named(draft.state, table, row)).or_else(local_group)
+        else {
             continue;
         };
         if before.as_ref() != after {
@@ -85,59 +88,8 @@ fn replaced(draft: &mut Draft) -> Vec<Replaced> {
     replaced
 }
 
-/// The members of the local groups that were deleted since the last revision, by group number; at most one more than a
-/// list can have.
-fn members_of_deleted_groups(draft: &Draft) -> BTreeMap<u32, Vec<rows::Reference>> {
-    let is_deleted = |key: &[u8]| draft.state.stored(Table::Group, key).is_none();
-    let deleted = draft.since_revision().filter(|(row, _)| row.table == Table::Group as u8 && is_deleted(&row.key));
-    let groups = deleted.filter_map(|(_, before)| before.as_deref()).map(decoded::<rows::Group>);
-    let mut members =
-        BTreeMap::from_iter(groups.filter(|group| group.is_local).map(|group| (group.number, Vec::new())));
-    if members.is_empty() {
-        return members;
-    }
-    // Users keep the numbers of deleted groups.
-    for user in draft.state.rows::<rows::User>() {
-        for number in &user.groups {
-            let Some(listed) = members.get_mut(number).filter(|it| it.len() <= LISTED_USERS_MAX) else { continue };
-            listed.push(rows::Reference {
-                kind: "User".to_owned(),
-                id: user.id,
-                expires_ms: user.member_until_ms(*number),
-                name: user.user_name.clone(),
-                ..rows::Reference::default()
-            });
-        }
-    }
-    members
-}
-
-/// A deleted local group with its members, if a rollback can bring it back as a list.
-fn deleted_local_group(
-    state: &State,
-    mut group: rows::Group,
-    members: &mut BTreeMap<u32, Vec<rows::Reference>>,
-) -> Option<Replaced> {
-    let name = group.display_name.clone();
-    if !group.is_local
-        || crate::decide::check_name(&name).is_err()
-        || state.is_taken::<rows::Group>(IndexKey::name(&name), None)
-    {
-        return None;
-    }
-    group.users = members.remove(&group.number)?;
-    (group.users.len() <= LISTED_USERS_MAX).then(|| Replaced {
-        table: Table::Group as u32,
-        id: group.id,
-        name,
-        row: group.encode_to_vec(),
-        deleted: true,
-        transition: None,
-    })
-}
-
 /// ID and name of a configuration object; none for all other rows.
-fn named(table: Table, row: &[u8]) -> Option<(Id, String)> {
+fn named(state: &State, table: Table, row: &[u8]) -> Option<(Id, String)> {
     macro_rules! named {
         ($row:ty, $($field:ident).+) => {{
             let row = decoded::<$row>(row);
@@ -165,7 +117,7 @@ fn named(table: Table, row: &[u8]) -> Option<(Id, String)> {
         Table::WebApplication => named!(rows::WebApplication, spec.name),
         Table::Group => {
             let row = decoded::<rows::Group>(row);
-            row.directory.is_none().then(|| (row.id(), row.display_name))
+            state.has_list(&row).then(|| (row.id(), row.display_name))
         }
         _ => None,
     }
@@ -181,31 +133,26 @@ impl State {
             return None;
         }
         let mut state = self.clone();
-        for replaced in later.iter().rev().flat_map(|revision| revision.replaced.iter().rev()) {
-            let (table, id) = (Table::from_number(u8::try_from(replaced.table).ok()?)?, replaced.id?);
-            // A deleted local group appears as a list, back to its creation, of which there is no revision.
-            if table == Table::Group && self.stored(table, &id.key()).is_none() {
-                let mut group: rows::Group = decoded(&replaced.row);
-                if group.is_local {
-                    let users = match replaced.deleted {
-                        true => (group.created_ms <= later[0].time_ms).then(|| std::mem::take(&mut group.users)),
-                        false => state.by_id::<rows::Group>(id).map(|list| list.users),
+        for revision in later.iter().rev() {
+            if revision.version_before != 0 {
+                cluster.version = revision.version_before;
+            }
+            for replaced in revision.replaced.iter().rev() {
+                let (table, id) = (Table::from_number(u8::try_from(replaced.table).ok()?)?, replaced.id?);
+                let is_settled = table == Table::Group
+                    && match (cluster.version >= Feature::OneGroupKind.version(), self.group_without_users(id)) {
+                        // A directory has taken it over since.
+                        (true, Some(now)) => now.is_pushed(),
+                        (false, None) => local_group::undo_deleted(&mut state, replaced, &later[0]),
+                        _ => false,
                     };
-                    if let Some(users) = users {
-                        state.put(&rows::Group { directory: None, is_local: false, role: 0, users, ..group });
-                    }
-                    continue;
+                if !is_settled {
+                    let row = (!replaced.row.is_empty()).then(|| replaced.row.as_slice().into());
+                    state.put_stored(table, &id.key(), row);
                 }
             }
-            let row = (!replaced.row.is_empty()).then(|| replaced.row.as_slice().into());
-            state.put_stored(table, &id.key(), row);
         }
         cluster.policy_revision = number;
-        cluster.version = later
-            .iter()
-            .map(|revision| revision.version_before)
-            .find(|version| *version != 0)
-            .unwrap_or(cluster.version);
         state.put(&cluster);
         Some(state)
     }

@@ -39,8 +39,10 @@ impl Rollback {
 
     /// The references of a policy; none if it did not exist then.
     pub fn policy(&self, now: &State, name: &str) -> Option<Vec<Reference>> {
-        let mut references = self.references(now, name, |policy: Policy| policy.references)?;
-        let template = self.then.find::<Policy>(IndexKey::name(name))?.template;
+        let then = self.then.find::<Policy>(IndexKey::name(name))?;
+        let template = then.template.clone();
+        let current = now.find(IndexKey::name(name));
+        let mut references = self.references(now, name, (then, current), |policy: Policy| policy.references);
         let effects = Effects::of(&template);
         for (at, reference) in references.iter_mut().enumerate() {
             // Of a group that was deleted while no policy named it, the directory is not known. If it could be another
@@ -61,9 +63,11 @@ impl Rollback {
 
     /// The users of a list; none if it did not exist then.
     pub fn list(&self, now: &State, name: &str) -> Option<Vec<Reference>> {
-        let mut users = self.references(now, name, |group: Group| group.users)?;
+        let (then, current) = (self.then.listed_group(name)?, now.listed_group(name));
+        let stored_name = if then.is_local { then.display_name.clone() } else { name.to_owned() };
+        let mut users = self.references(now, &stored_name, (then, current.clone()), |group: Group| group.users);
         // A name that a member has given up since goes on denying whoever has it now.
-        let current = now.find::<Group>(IndexKey::name(name)).filter(|_| now.supports(Feature::NameHandover));
+        let current = current.filter(|_| now.supports(Feature::NameHandover));
         let renamed =
             current.into_iter().flat_map(|it| it.users).filter(|it| it.directory.is_some() && is_there(now, it));
         let renamed = BTreeMap::from_iter(renamed.map(|it| (it.id, it)));
@@ -78,10 +82,16 @@ impl Rollback {
 
     /// The references of a row as they were, with what later revisions learnt about them: whom a name was bound to
     /// after it had waited, and the directory and last name of what was deleted.
-    fn references<R: Row>(&self, now: &State, name: &str, of: impl Fn(R) -> Vec<Reference>) -> Option<Vec<Reference>> {
-        let mut references = of(self.then.find::<R>(IndexKey::name(name))?);
+    fn references<R: Row>(
+        &self,
+        now: &State,
+        name: &str,
+        (then, current): (R, Option<R>),
+        of: impl Fn(R) -> Vec<Reference>,
+    ) -> Vec<Reference> {
+        let mut references = of(then);
         let replaced = self.later.get(&(R::TABLE as u32, name.to_owned())).into_iter().flatten();
-        let mut versions = replaced.map(|row| decoded::<R>(row)).chain(now.find::<R>(IndexKey::name(name)));
+        let mut versions = replaced.map(|row| decoded::<R>(row)).chain(current);
         let mut missing = Vec::from_iter(references.iter_mut().filter(|reference| !is_there(now, reference)));
         while !missing.is_empty()
             && let Some(version) = versions.next().map(&of)
@@ -102,6 +112,6 @@ impl Rollback {
                 !is_there(now, reference)
             });
         }
-        Some(references)
+        references
     }
 }

@@ -53,12 +53,13 @@ impl<'a> Question<'a> {
         }
         let references = policies.values().flat_map(|it| &it.row.references);
         let named = BTreeSet::from_iter(references.flat_map(|it| it.id.iter().chain(&it.namesakes)).copied());
-        let groups = Vec::from_iter(named.iter().flat_map(|id| sides.iter().filter_map(|it| it.state.group_head(*id))));
+        let groups =
+            Vec::from_iter(named.iter().flat_map(|id| sides.iter().filter_map(|it| it.state.group_without_users(*id))));
         Self {
             attributes: policies.values().flat_map(|it| it.attributes()).cloned().collect(),
             reads_name: policies.values().any(|it| it.reads_name()),
             group_numbers: groups.iter().map(|it| it.number).collect(),
-            names_list: groups.iter().any(|it| it.directory.is_none()),
+            names_list: groups.iter().any(|it| !it.is_pushed()),
             sides,
             endpoint,
             now_ms,

@@ -71,15 +71,19 @@ impl Held {
         // The broker has judged the doubtful removals together, and without the additions.
         let is_other_held = !held.reasons.is_empty();
         let joining = BTreeSet::from_iter(plan.groups.iter().flat_map(|group| &group.add));
+        // Nothing tells whether a user who is admitted now would have had a value that is denied.
+        let admits = !doubts.attributes.is_empty() && !plan.targets(Step::Enable).is_empty();
         for path in doubts.attributes {
             let mut users = plan
                 .users
                 .iter()
                 .enumerate()
                 .filter(|(_, it)| it.is_active() && it.lost_attributes().any(|it| it == path));
-            if users.any(|(at, _)| {
-                is_other_held || joining.contains(&at) || effects.get(&at).is_none_or(|it| *it == Effect::Gain)
-            }) {
+            if admits
+                || users.any(|(at, _)| {
+                    is_other_held || joining.contains(&at) || effects.get(&at).is_none_or(|it| *it == Effect::Gain)
+                })
+            {
                 held.reasons.push(Hold::VanishedAttribute(path));
                 held.withheld.attributes.insert(path);
                 held.withheld.activations = true;

@@ -1,5 +1,7 @@
 //! Decides how to make the cluster match a complete listing. No I/O.
 
+#[cfg(test)]
+mod access_tests;
 pub(crate) mod doubts;
 mod groups;
 pub(crate) mod guard;

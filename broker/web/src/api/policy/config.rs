@@ -23,7 +23,7 @@ use selvedge_domain::rows::Policy;
 use selvedge_domain::scope::Scope;
 use selvedge_domain::spec::{self, Key, Kind, Object};
 use selvedge_domain::state::IndexKey;
-use selvedge_domain::{State as Applied, mistakes, policy, prune};
+use selvedge_domain::{Feature, State as Applied, mistakes, policy, prune};
 use serde::Deserialize;
 use utoipa::IntoParams;
 
@@ -61,10 +61,13 @@ pub(crate) async fn list(
     Params(which): Params<Which>,
 ) -> Result<Json<ObjectList>, Problem> {
     let is_earlier = which.revision.is_some();
+    let is_everything = which.kind.is_none();
     // Reads whole tables, and earlier revisions one by one.
     let listed = tokio::task::spawn_blocking(move || matching(state, caller.scope.as_ref(), which)).await;
     let mut list = listed.map_err(|error| Problem::internal(&error))??;
     if super::released_cli::is_before(4, &headers) {
+        // Those CLIs would prune them.
+        list.objects.retain(|object| !is_everything || !matches!(object, Object::Group(it) if it.prune.is_some()));
         list.objects.iter_mut().for_each(super::released_cli::encode);
     }
     if super::released_cli::is_before(5, &headers) {
@@ -151,8 +154,9 @@ pub(crate) async fn apply(
     }
     let dry_run = request.dry_run;
     let restores = options.restores.filter(|_| context.cluster.state().version() >= policy::CAUTIOUS_SINCE);
-    let applied =
-        Arc::new(Apply { restores, ..prepare(&context, &caller, request, options.restores.is_some()).await? });
+    let (prepared, skipped) = prepare(&context, &caller, request, options.restores.is_some()).await?;
+    let applied = Arc::new(Apply { restores, ..prepared });
+    let skipped = super::lifecycle::skipped(&skipped);
     let mut attempt = 0;
     let (before, checked, done) = loop {
         let mut before = context.cluster.state();
@@ -174,7 +178,8 @@ pub(crate) async fn apply(
                         _ => Some(effects::of_preview(&context, &caller, before.clone(), preview.after.clone()).await?),
                     };
                     let answer = rehearsed(&context, &caller, before, preview, applied).await?;
-                    return Ok(Json(ApplyAnswer { access, ..answer }).into_response());
+                    let warnings = [skipped, answer.warnings].concat();
+                    return Ok(Json(ApplyAnswer { access, warnings, ..answer }).into_response());
                 }
                 Ok(preview) => checked = preview.checked,
                 // A retry of a change that was made: the log knows its outcome.
@@ -217,7 +222,7 @@ pub(crate) async fn apply(
         dry_run,
         changed,
         unresolved,
-        warnings,
+        warnings: [skipped, warnings].concat(),
         tests,
         access,
         ends_sessions: 0,
@@ -296,6 +301,7 @@ async fn remarks(
             warnings: [
                 overridden,
                 future_starts,
+                super::members::warnings(&before, &after, &applied),
                 selvedge_broker_jobs::health::delegation::warnings(&before, &after, &objects),
                 surprises(&before, &decider.indexes(&before), &after, &objects, has_countries),
             ]
@@ -306,21 +312,28 @@ async fn remarks(
 }
 
 /// Turns a request into a command. Policies are compiled here, by this broker's engine; the log carries the result.
-/// A rollback may bring back values that were accepted at the time.
+/// A rollback may bring back values that were accepted at the time. Also returns the objects that are left out because
+/// their leads have deleted them.
 pub(crate) async fn prepare(
     context: &Context,
     caller: &Caller,
-    request: ApplyRequest,
+    mut request: ApplyRequest,
     is_rollback: bool,
-) -> Result<Apply, Problem> {
+) -> Result<(Apply, Vec<Key>), Problem> {
     leads::check_change(context, caller, &request, is_rollback).await?;
     let scope = caller.scope.clone();
     // That takes a while.
     let (state, sealer) = (context.cluster.state(), context.secrets.clone());
     let built = tokio::task::spawn_blocking(move || {
+        let mut skipped = Vec::new();
+        if scope.is_none() && !is_rollback {
+            skipped = state.drop_deleted_by_leads(&mut request.objects);
+        } else {
+            request.objects.iter_mut().filter_map(Object::delegated_to_mut).for_each(String::clear);
+        }
         let apply = build(&state, &sealer, scope.as_ref(), request)?;
         let wrong: Vec<String> = apply.puts.iter().filter(|_| !is_rollback).filter_map(mistakes::of).collect();
-        if wrong.is_empty() { Ok(apply) } else { Err(Problem::invalid(wrong.join("\n"))) }
+        if wrong.is_empty() { Ok((apply, skipped)) } else { Err(Problem::invalid(wrong.join("\n"))) }
     });
     built.await.map_err(|error| Problem::internal(&error))?
 }
@@ -332,6 +345,9 @@ fn build(
     mut request: ApplyRequest,
 ) -> Result<Apply, Problem> {
     super::lifecycle::add_dependents(state, &mut request)?;
+    if !state.supports(Feature::LeadOwnership) {
+        request.objects.iter_mut().filter_map(Object::delegated_to_mut).for_each(String::clear);
+    }
     super::released_cli::decode(state, &mut request.objects);
     // Host names are folded here and never in the log: other builds may have different Unicode tables.
     request.objects.iter_mut().for_each(Object::fold_hosts);

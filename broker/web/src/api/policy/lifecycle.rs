@@ -29,6 +29,7 @@ pub(crate) fn add_dependents(state: &State, request: &mut ApplyRequest) -> Resul
     };
     let mut objects = all(state);
     // Twins are told apart by the local one's qualified name.
+    objects.retain(|object| !matches!(object, Object::Group(_)));
     if key.kind == Kind::Group && state.editable_groups(&key.name).len() > 1 {
         objects.extend(of_kind(state, Some(Kind::Group)));
     }
@@ -56,6 +57,16 @@ pub(crate) fn described(change: ObjectChange, transition: Option<Transition>) ->
         None => "renamed",
     };
     ObjectChange { name, former_name, change: verb.to_owned(), ..change }
+}
+
+/// The warning about objects that an administrator's file does not bring back.
+pub(crate) fn skipped(keys: &[Key]) -> Vec<String> {
+    let names = Vec::from_iter(keys.iter().map(|key| format!("{:?} `{}`", key.kind, key.name)));
+    let warning = || {
+        let names = selvedge_domain::words::some_of(&names);
+        format!("skipped {names}, which team leads have deleted: remove `delegated_to` to create it anyway")
+    };
+    Vec::from_iter((!keys.is_empty()).then(warning))
 }
 
 /// Warns of deletions that a rollback cannot reverse, and of allow rules that name a disabled object.

@@ -5,6 +5,7 @@ pub(super) mod effects;
 pub(super) mod explain;
 pub(super) mod lifecycle;
 pub(super) mod managed;
+mod members;
 pub(super) mod objects;
 pub(super) mod preview;
 pub(super) mod reach;

@@ -3,9 +3,10 @@
 use selvedge_api::config::ObjectChange;
 use selvedge_broker_context::spelling;
 use selvedge_domain::rows::{self, PolicyMode};
+use selvedge_domain::scope::Scope;
 use selvedge_domain::spec::{self, Kind, Object};
 use selvedge_domain::state::Table;
-use selvedge_domain::{Envelope, Event, Id, State, policy};
+use selvedge_domain::{Envelope, Event, Feature, State, policy};
 
 use crate::api::audit::{channels, receivers};
 use crate::api::people::directories;
@@ -104,7 +105,11 @@ pub(crate) fn of_kind(state: &State, kind: Option<Kind>) -> Vec<Object> {
         |row: rows::SegmentGroup| Object::SegmentGroup(spec::SegmentGroup { name: row.name, ..Default::default() });
     objects.extend(state.rows::<rows::SegmentGroup>().map(group));
     let segments = state.rows::<rows::Segment>().filter(|row| !row.is_withdrawn());
-    objects.extend(segments.map(|row| Object::Segment(row.spec(state))));
+    let shows_leads = state.supports(Feature::LeadOwnership);
+    let delegated = if shows_leads { Scope::all(state) } else { Scope { delegations: Vec::new() } };
+    objects.extend(segments.map(|row| {
+        Object::Segment(spec::Segment { delegated_to: delegated.group_name_of(state, &row), ..row.spec(state) })
+    }));
     let is_same = |one: &str, other: &str| spelling::composed(one) == spelling::composed(other);
     // Finding the names in policies takes a while.
     let policies = state.rows::<rows::Policy>().take_while(|_| kind.is_none_or(|kind| kind == Kind::Policy));
@@ -117,6 +122,7 @@ pub(crate) fn of_kind(state: &State, kind: Option<Kind>) -> Vec<Object> {
             deny: row.deny.as_deref().map(now),
             tests: row.tests.clone(),
             expires: selvedge_domain::end_date::text(row.expires_ms),
+            delegated_to: state.delegated_to(row.scope.filter(|_| shows_leads)),
             name: row.name,
             simulate,
         })
@@ -128,18 +134,11 @@ pub(crate) fn of_kind(state: &State, kind: Option<Kind>) -> Vec<Object> {
     objects.extend(state.rows::<rows::Posture>().map(|row| Object::Posture(row.profile.into())));
     // So does finding the names of members.
     let has_groups = kind.is_none_or(|kind| kind == Kind::Group);
-    objects.extend(state.rows_of::<rows::Group>(Id::default(), 0).take_while(|_| has_groups).map(|row| {
-        let users = row.users.iter().map(|user| policy::name_now(state, user)).collect();
-        Object::Group(spec::Group {
-            expires: state.member_end_dates(&row),
-            name: row.display_name,
-            users,
-            ..Default::default()
-        })
-    }));
-    // Only when asked for by kind: pruning and rollbacks work on the full list, and must leave these alone.
+    objects.extend(state.listed_groups().take_while(|_| has_groups).map(|row| Object::Group(state.group_spec(&row))));
+    // Up to cluster version 4, and only when asked for by kind: pruning and rollbacks must leave these alone.
     if let Some(local) = state.local_directory().filter(|_| kind == Some(Kind::Group)) {
-        objects.extend(state.rows_of::<rows::Group>(local.id(), 0).filter(|row| row.is_local).map(|row| {
+        let is_unlisted = |row: &rows::Group| row.is_local && !state.has_list(row);
+        objects.extend(state.rows_of::<rows::Group>(local.id(), 0).filter(is_unlisted).map(|row| {
             let name = |user: rows::User| match state.user_named(&user.user_name) {
                 Ok(_) => user.user_name,
                 Err(_) => format!("{}/{}", local.name, user.user_name),

@@ -33,7 +33,9 @@ pub(crate) fn is_before(version: u32, headers: &HeaderMap) -> bool {
 /// Leaves out health checks, balancing and offline access, which [`keep_version_5`] puts back. Refuses what a saved file or a rollback
 /// must not lose.
 pub(crate) fn hide_version_5(object: &mut Object, is_earlier_revision: bool) -> Result<(), Problem> {
+    object.delegated_to_mut().into_iter().for_each(String::clear);
     match object {
+        Object::Group(it) => it.prune = None,
         Object::Segment(it) if !is_earlier_revision => {
             (it.check, it.balance, it.weights, it.offline_for) = Default::default();
         }
@@ -66,7 +68,7 @@ pub(crate) fn keep_version_5(state: &State, object: &mut Object) -> Option<()> {
 /// Those CLIs turn a large `--prune` into explicit deletions, and do not know what is delegated.
 pub(crate) fn check_deletes(state: &State, deletes: &[Key]) -> Result<(), Problem> {
     let allowed = BTreeSet::from_iter(selvedge_domain::prune::for_scope(state, None, deletes.to_vec()));
-    match deletes.iter().find(|key| !allowed.contains(key)) {
+    match deletes.iter().find(|key| key.kind != Kind::Group && !allowed.contains(key)) {
         Some(key) => Err(Problem::conflict(format!(
             "`{}` is delegated to a team lead: upgrade this CLI to delete it, or to prune without it",
             key.name

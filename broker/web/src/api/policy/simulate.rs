@@ -28,16 +28,21 @@ pub(crate) async fn simulate(
     Input(request): Input<SimulateRequest>,
 ) -> Result<Json<Simulated>, Problem> {
     let before = context.newest().await?;
-    let change = prepare(&context, &caller, request.change.rehearsal(), false).await?;
+    let (change, _) = prepare(&context, &caller, request.change.rehearsal(), false).await?;
     let command = Command::new(caller.actor.clone(), context.cluster.node(), None, Body::Apply(change));
     let (now_ms, journal, live) = (context.cluster.now_ms(), context.audit.journal().clone(), context.live_sessions());
+    let original = before.clone();
     let task = tokio::task::spawn_blocking(move || {
         let (after, _) = preview::after(&before, now_ms, &command)?;
-        let after = if request.raise_version { after.under_newest_rules() } else { after };
-        let simulated = Simulation::new(before, Arc::new(after), now_ms).run(&journal, live, request.since_ms);
+        let after = Arc::new(if request.raise_version { after.under_newest_rules() } else { after });
+        let simulated = Simulation::new(before, after.clone(), now_ms).run(&journal, live, request.since_ms);
         let mut simulated = simulated.map_err(|error| Problem::internal(&error))?;
         simulated.changes.truncate(ROWS_MAX);
-        Ok(Json(simulated))
+        Ok::<_, Problem>((simulated, after))
     });
-    task.await.map_err(|error| Problem::internal(&error))?
+    let (mut simulated, after) = task.await.map_err(|error| Problem::internal(&error))??;
+    if request.raise_version {
+        simulated.access = Some(super::effects::of_preview(&context, &caller, original, after).await?);
+    }
+    Ok(Json(simulated))
 }

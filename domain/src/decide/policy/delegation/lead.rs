@@ -9,9 +9,9 @@ use super::check_is_within;
 use super::destinations::{DestinationSet, Destinations};
 use super::restrictions::Restrictions;
 use crate::command::{Apply, CompiledPolicy, PolicyReference};
-use crate::decide::Draft;
 use crate::decide::policy::publish::used_among;
 use crate::decide::policy::rollback::Rollback;
+use crate::decide::{Draft, invalid};
 use crate::limits::DELEGATED_OBJECTS_MAX;
 use crate::rows::{Policy, Segment, SegmentGroup, WebApplication};
 use crate::scope::Scope;
@@ -142,7 +142,8 @@ impl Transaction {
     }
 }
 
-/// The segment group to which a policy is limited, if a lead writes it or had written it before a rollback.
+/// The segment group to which a policy is limited: if a lead writes it, had written it before a rollback, or keeps it by
+/// `delegated_to`.
 pub(crate) fn policy_scope(
     draft: &Draft,
     policy: &spec::Policy,
@@ -153,10 +154,7 @@ pub(crate) fn policy_scope(
     let name = &policy.name;
     let references = compiled.iter().flat_map(|compiled| &compiled.references);
     let places: Vec<&PolicyReference> = references.filter(|it| it.kind.starts_with("Segment")).collect();
-    let group_in = |scope: &Scope| {
-        let mut groups = scope.delegations.iter().map(|it| it.segment_group);
-        groups.find(|group| !places.is_empty() && places.iter().all(|place| is_in(state, place, *group)))
-    };
+    let is_within = |group: Id| !places.is_empty() && places.iter().all(|place| is_in(state, place, group));
     if let Some(rollback) = rollback {
         let then = rollback.state().find::<Policy>(IndexKey::name(name));
         // The limit outlives the delegation. The rollback may have recreated the group with another ID.
@@ -167,15 +165,28 @@ pub(crate) fn policy_scope(
         };
         return Ok(then.and_then(|then| then.scope).map(group_now));
     }
-    let Some(scope) = &draft.scope else { return Ok(None) };
     let is_plain = |rule: &spec::Rule| !rule.anonymous && !rule.is_about_talk() && rule.action() != Action::Egress;
     // A test would let a lead block the changes of administrators.
-    if !policy.allow.as_deref().or(policy.deny.as_deref()).is_some_and(is_plain) || !policy.tests.is_empty() {
+    let suits_lead =
+        policy.allow.as_deref().or(policy.deny.as_deref()).is_some_and(is_plain) && policy.tests.is_empty();
+    let Some(scope) = &draft.scope else {
+        if policy.delegated_to.is_empty() {
+            return Ok(None);
+        }
+        let group = state.find_id(Table::SegmentGroup, &IndexKey::name(&policy.delegated_to));
+        return group.filter(|group| suits_lead && is_within(*group)).map(Some).ok_or_else(|| {
+            invalid(format!(
+                "policy `{name}`: the leads of `{}` could not have written this: remove `delegated_to` to take it over",
+                policy.delegated_to
+            ))
+        });
+    };
+    if !suits_lead {
         return Err(refused(format!(
             "policy `{name}`: leads can only write `allow` or `deny`, without `tests`, `anonymous`, `egress` or `talk`"
         )));
     }
-    group_in(scope).map(Some).ok_or_else(|| {
+    scope.delegations.iter().map(|it| it.segment_group).find(|group| is_within(*group)).map(Some).ok_or_else(|| {
         refused(format!(
             "policy `{name}` must name one application group that is delegated to you, or applications in it"
         ))
