@@ -94,8 +94,8 @@ impl State {
         group.and_then(|id| self.by_id::<SegmentGroup>(id)).map_or_else(String::new, |row| row.name)
     }
 
-    /// Prepares an administrator's objects for `apply`. Removes those that their leads have deleted since they were
-    /// exported, and returns their keys.
+    /// Prepares an administrator's objects for `apply`. Removes those that their leads have deleted or renamed
+    /// since they were exported, with the leads' policies that name those, and returns their keys.
     pub fn drop_deleted_by_leads(&self, objects: &mut Vec<Object>) -> Vec<Key> {
         let delegated = Scope::all(self);
         let is_deleted = |object: &mut Object| {
@@ -106,7 +106,16 @@ impl State {
                 && !exists(object.key())
                 && !object.renamed_from().is_some_and(exists)
         };
-        objects.extract_if(.., is_deleted).map(|object| object.key()).collect()
+        let mut deleted = Vec::from_iter(objects.extract_if(.., is_deleted).map(|object| object.key()));
+        let applications = deleted.iter().filter(|key| key.kind == Kind::Segment);
+        let applications = BTreeSet::from_iter(applications.map(|key| key.name.to_lowercase()));
+        let names_one = |object: &mut Object| {
+            let Object::Policy(policy) = object else { return false };
+            let mut named = policy.allow.iter().chain(&policy.deny).flat_map(|rule| &rule.segments);
+            !policy.delegated_to.is_empty() && named.any(|name| applications.contains(&name.to_lowercase()))
+        };
+        deleted.extend(objects.extract_if(.., names_one).map(|object| object.key()));
+        deleted
     }
 
     /// Returns true if the members of a group are leads.

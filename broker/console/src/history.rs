@@ -168,7 +168,7 @@ impl Changed {
         let Some(after) = self.after else { return Some(before) };
         let disabled = (before.disabled() != after.disabled()).then_some(before.disabled().is_some());
         if let (Object::Group(old), Object::Group(new)) = (&before, &after)
-            && (&old.users, &old.expires) == (&new.users, &new.expires)
+            && (&old.users, &old.expires, old.prune) == (&new.users, &new.expires, new.prune)
             && old != new
         {
             let new_name = (old.name != new.name).then(|| old.name.clone());

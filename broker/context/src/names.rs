@@ -1,8 +1,8 @@
 //! Names of what IDs refer to, so that people can read events, audit records and sessions.
 
 use selvedge_domain::rows::{
-    ConnectorGroup, Directory, EnrolKey, EnrolKind, Group, Policy, PortalGroup, PortalToken, Receiver, Segment,
-    SegmentGroup, Site, Token, User, WebApplication,
+    ConnectorGroup, Directory, EnrolKey, EnrolKind, Policy, PortalGroup, PortalToken, Receiver, Segment, SegmentGroup,
+    Site, Token, User, WebApplication,
 };
 use selvedge_domain::{Id, State};
 use serde_json::{Map, Value};
@@ -25,7 +25,7 @@ pub fn name_of(state: &State, id: Id) -> Option<String> {
         .or_else(|| state.by_id::<ConnectorGroup>(id).map(|row| row.name))
         .or_else(|| state.by_id::<Segment>(id).map(|row| row.name))
         .or_else(|| state.by_id::<SegmentGroup>(id).map(|row| row.name))
-        .or_else(|| state.by_id::<Group>(id).map(|row| row.display_name))
+        .or_else(|| state.group_without_users(id).map(|row| row.display_name))
         .or_else(|| state.by_id::<Policy>(id).map(|row| row.name))
         .or_else(|| state.by_id::<Token>(id).map(|row| row.name))
         .or_else(|| state.by_id::<Directory>(id).map(|row| row.name))

@@ -6,7 +6,7 @@ use std::path::Path;
 use selvedge_domain::audit::lost;
 use selvedge_domain::command::{Disabled, Subject};
 use selvedge_domain::decide::Beyond;
-use selvedge_domain::rows::{Account, Certificate, Device, EnrolKind, Group, User};
+use selvedge_domain::rows::{Account, Certificate, Device, EnrolKind, User};
 use selvedge_domain::state::Table;
 use selvedge_domain::{Id, State};
 use selvedge_storage::inspect;
@@ -61,7 +61,7 @@ fn between(earlier: &State, later: &State) -> Beyond {
             beyond.disabled.push(old.id());
         }
         for group in earlier.groups_of(&old) {
-            let number = later.by_id::<Group>(group.id()).map(|group| group.number);
+            let number = later.group_head(group.id()).map(|group| group.number);
             let is_in = |new: &User| number.is_some_and(|number| new.groups.contains(&number));
             if !new.as_ref().is_some_and(is_in) {
                 left.entry(group.id()).or_default().push(old.id());

@@ -8,7 +8,7 @@ use serde::Deserialize as _;
 use serde_json::{Map, Value};
 
 use super::{Change, fields, put_of};
-use crate::rows::{Group, User};
+use crate::rows::User;
 use crate::state::{IndexKey, Table};
 use crate::{Id, State};
 
@@ -79,7 +79,7 @@ pub fn of_event(state: &State, event: &str, row: &Value) -> Vec<String> {
         return of_row(state, event, row).into_iter().collect();
     }
     let id = row["group"].as_str().unwrap_or("unknown");
-    let group = id.parse::<Id>().ok().and_then(|id| state.by_id::<Group>(id));
+    let group = id.parse::<Id>().ok().and_then(|id| state.group_without_users(id));
     let group = group.map_or_else(|| id.to_owned(), |group| state.unique_name(&group));
     let mut lost = Vec::new();
     // Removals too, so that nobody repeats an addition that was undone.

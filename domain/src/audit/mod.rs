@@ -260,7 +260,7 @@ impl States<'_> {
 
     fn memberships(&self, members: &MembersChanged) -> Vec<Change> {
         let mut values = Map::from_iter([("group_id".to_owned(), json!(members.group))]);
-        if let Some(group) = self.find(|state| state.by_id::<rows::Group>(members.group?)) {
+        if let Some(group) = self.find(|state| state.group_without_users(members.group?)) {
             values.insert("group".to_owned(), self.after.unique_name(&group).into());
             values.insert("role".to_owned(), group.role().name().into());
         }

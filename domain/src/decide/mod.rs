@@ -152,7 +152,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Records an event and applies it to the state.
-    pub fn emit(&mut self, event: Event) {
+    pub fn emit(&mut self, mut event: Event) {
         let id = self.next_id();
         // Read before the event, which may delete the login.
         let (actor, actor_id) = self.author();
@@ -163,7 +163,15 @@ impl<'a> Draft<'a> {
         let own = if matches!(event, Event::Deleted(_)) { replaced.next_back() } else { replaced.next() };
         let own =
             own.filter(|_| self.state.supports(Feature::AuditedOldValues) && crate::audit::is_listed(&event, actor));
-        let before = own.map(|row| row.as_deref().map_or_else(Vec::new, <[u8]>::to_vec));
+        let mut before = own.map(|row| row.as_deref().map_or_else(Vec::new, <[u8]>::to_vec));
+        // The list of an invited group can be very long, and each membership has an event of its own.
+        if let Event::GroupPut(group) = &mut event
+            && group.is_local
+            && group.is_kept
+        {
+            (group.users, group.former_users) = (Vec::new(), Vec::new());
+            before = before.map(|row| crate::state::without_lists(&row));
+        }
         self.state.meta.position = Some(id);
         self.changes.events.push(Envelope {
             id: Some(id),

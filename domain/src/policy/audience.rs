@@ -106,8 +106,8 @@ impl Edits {
         applications.iter().filter_map(|id| state.by_id(*id)).for_each(|it| own.add(&Destinations::of(&it)));
         let overlaps =
             |it: &Segment| applications.contains(&it.id()) || Destinations::of(it).first_shared(&own).is_some();
-        // A deny on a network also covers the names that resolve into it.
-        let may_cover = |it: &Segment| overlaps(it) || !it.networks.is_empty();
+        // A deny on a network also covers the names that resolve into it, and one on a delegated application its aliases.
+        let may_cover = |it: &Segment| overlaps(it) || !it.networks.is_empty() || !it.confined_to.is_empty();
         let has_bearing = |loaded: Loaded| {
             let is_related = |it: &Segment| if loaded.forbids() { may_cover(it) } else { overlaps(it) };
             loaded.resources().iter().any(|scope| match scope {
@@ -142,10 +142,10 @@ fn is_list(state: &State, scope: &Scope) -> bool {
     matches!(scope, Scope::Entity(id, "Group") if state.group_without_users(*id).is_none_or(|row| state.has_list(&row)))
 }
 
-/// The resources through which a permit can reach a segment's hosts. `None` if it has wildcards or networks, which also
-/// bear on the hosts of other segments, or is on the internet.
+/// The resources through which a permit can reach a segment's hosts. `None` if it has wildcards or networks or is delegated,
+/// which also bears on the hosts of other segments, or is on the internet.
 fn resources_around(segment: &Segment, index: &SegmentIndex) -> Option<Vec<Scope>> {
-    if !segment.networks.is_empty() || segment.internet {
+    if !segment.networks.is_empty() || !segment.confined_to.is_empty() || segment.internet {
         return None;
     }
     let mut ids: BTreeSet<Id> = segment.groups.iter().copied().chain([segment.id()]).collect();

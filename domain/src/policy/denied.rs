@@ -47,10 +47,10 @@ impl State {
         self.group_tests(Polarity::Grants).any(|(_, test)| concerns(&test, &names))
     }
 
-    /// Returns true if a policy compares the attribute `groups` with a text, which may also mean a provider's claim.
+    /// Returns true if a policy may compare the attribute `groups` with a text, which may also mean a provider's claim.
     pub(crate) fn compares_groups(&self, policy: &Policy, text: &str) -> bool {
         match self.supports(Feature::TypedConditions) {
-            true => group_tests(&policy.template).iter().any(|test| test.value == Some(folded(text))),
+            true => group_tests(&policy.template).iter().any(|test| concerns(test, &[folded(text)].into())),
             false => legacy::policy_text::compares(policy, text),
         }
     }

@@ -5,7 +5,6 @@
 use super::claims::GROUPS;
 use super::evaluate::Subject;
 use crate::State;
-use crate::rows::Group;
 use crate::state::Table;
 
 impl Subject {
@@ -13,7 +12,7 @@ impl Subject {
     pub fn set_aside_disabled(&mut self, state: &State) {
         let disabled = state.disabled_in(Table::Group);
         let own = self.groups.extract_if(.., |id| disabled.contains(id));
-        self.disabled_groups = own.filter_map(|id| Some((id, state.by_id::<Group>(id)?.display_name))).collect();
+        self.disabled_groups = own.filter_map(|id| Some((id, state.group_without_users(id)?.display_name))).collect();
         self.former_groups.extend(self.disabled_groups.iter().map(|(id, _)| *id));
     }
 

@@ -4,7 +4,7 @@ use super::evaluate::{Subject, judged, resource_scopes};
 use super::{Context, PolicyIndex, Request, Verdict};
 use crate::State;
 use crate::end_date::{has_passed, text};
-use crate::rows::{Group, User};
+use crate::rows::User;
 use crate::segment::SegmentIndex;
 
 /// Expired policies that are tried, latest first: each takes a decision.
@@ -33,7 +33,7 @@ pub(super) fn remedy(
     }
     let user = state.by_id::<User>(subject.id)?;
     user.membership_ends.iter().filter(|end| end.expires_ms <= now_ms).find_map(|end| {
-        let group = state.unique_name(&state.by_id::<Group>(end.group).filter(|group| !group.disabled)?);
+        let group = state.unique_name(&state.group_without_users(end.group).filter(|group| !group.disabled)?);
         let mut member = subject.clone();
         member.groups.push(end.group);
         judged(segments, policies, request, Ok(member)).allowed.then(|| {

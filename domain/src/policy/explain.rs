@@ -267,7 +267,7 @@ fn describe(principal: Principal, found: Option<&Subject>) -> String {
 }
 
 fn group_name(state: &State, id: Id) -> Option<String> {
-    state.by_id::<rows::Group>(id).map(|group| state.unique_name(&group))
+    state.group_without_users(id).map(|group| state.unique_name(&group))
 }
 
 fn segment_traces(segments: &SegmentIndex, request: &Request, verdict: &Verdict) -> Vec<SegmentTrace> {

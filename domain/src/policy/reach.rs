@@ -8,7 +8,7 @@ use super::evaluate::{Subject, resource_scopes};
 use super::index::Scope;
 use super::{Context, PolicyIndex, Principal, Request, Verdict};
 use crate::id::Id;
-use crate::rows::{Group, Members, User, WebApplication, Workload};
+use crate::rows::{Members, User, WebApplication, Workload};
 use crate::segment::{Endpoint, SegmentIndex};
 use crate::state::{IndexKey, State};
 
@@ -96,7 +96,7 @@ fn permitted<'a>(segments: &SegmentIndex, policies: &'a PolicyIndex, endpoint: &
 }
 
 pub(crate) fn members(state: &State, group: Id) -> impl Iterator<Item = Id> {
-    let number = state.by_id::<Group>(group).map(|group| group.number.to_be_bytes());
+    let number = state.group_without_users(group).map(|group| group.number.to_be_bytes());
     let chunks = number.into_iter().flat_map(|number| state.rows_under::<Members>(&number).collect::<Vec<_>>());
     let numbers = chunks.flat_map(|chunk| chunk.users);
     numbers.filter_map(|number| state.find::<User>(IndexKey::Number(number))).map(|user| user.id())

@@ -129,7 +129,7 @@ impl Inputs {
         if let Some(subject) = &mut inputs.principal {
             let local = state.local_directory().and_then(|local| local.id);
             let is_own = |group: &Group| group.directory.is_none() || group.directory == local;
-            subject.groups.retain(|id| state.by_id::<Group>(*id).is_some_and(|group| !is_own(&group)));
+            subject.groups.retain(|id| state.group_without_users(*id).is_some_and(|group| !is_own(&group)));
             let user = state.by_id::<User>(subject.id);
             // Records of earlier releases lack it.
             if let Some(user) = &user {

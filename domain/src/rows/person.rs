@@ -268,18 +268,16 @@ pub struct Group {
     /// A group of the local directory that an administrator created, and that was never pushed. Since version 4.
     #[prost(bool, tag = "11")]
     pub is_local: bool,
-    /// Pruning leaves it alone. Since version 5.
+    /// Pruning leaves it alone. Since version 5. A new field must have a lower tag: see `state/long_lists.rs`.
     #[prost(bool, tag = "23")]
     pub is_kept: bool,
-    /// In a group of administrators or leads: the users who were removed one by one since a file last changed it. A file
-    /// that still has their names means them, not their successors. Since version 5.
+    /// Names that files may still list, with the users whom they mean: members' former names, and those who were removed
+    /// from a group of administrators or leads. Since version 5.
     #[prost(message, repeated, tag = "24")]
-    pub removed: Vec<Reference>,
+    pub former_users: Vec<Reference>,
 }
 
 impl Group {
-    pub(crate) const USERS_TAG: u32 = 10;
-
     /// Returns true if a directory owns it, and false if it was created here.
     pub fn is_pushed(&self) -> bool {
         self.directory.is_some() && !self.is_local

@@ -54,6 +54,9 @@ pub struct Policy {
     /// If a lead wrote it: the segment group outside which it never applies. Since version 4.
     #[prost(message, optional, tag = "30")]
     pub scope: Option<Id>,
+    /// Former names of the users in its tests, which files and earlier revisions may still have. Since version 5.
+    #[prost(message, repeated, tag = "31")]
+    pub renamed_users: Vec<Reference>,
 }
 by_id!(Policy, Table::Policy, |r| {
     let mut keys = vec![IndexKey::name(&r.name)];

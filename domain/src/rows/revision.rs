@@ -51,6 +51,12 @@ pub struct Replaced {
     /// Set if the change renamed, disabled or enabled it.
     #[prost(message, optional, tag = "6")]
     pub transition: Option<super::Transition>,
+    /// For a group: how many users at the start of its list are left out of `row`, because the change kept them.
+    #[prost(uint32, tag = "7")]
+    pub same_first: u32,
+    /// The same at the end of the list.
+    #[prost(uint32, tag = "8")]
+    pub same_last: u32,
 }
 
 impl Row for Revision {

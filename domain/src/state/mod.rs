@@ -5,6 +5,7 @@
 
 mod hash;
 mod key;
+mod long_lists;
 mod read;
 mod snapshot;
 mod table;
@@ -19,6 +20,7 @@ use imbl::OrdMap;
 
 use hash::Known;
 pub use hash::StateHash;
+pub(crate) use long_lists::without_lists;
 pub use read::Unnamed;
 pub use snapshot::TableSnapshot;
 pub use table::{IndexKey, Shared, Table};
@@ -430,7 +432,7 @@ impl State {
     /// Writes a row; also returns its previous value.
     pub(crate) fn put<R: Row>(&mut self, row: &R) -> (RowChange, Option<Arc<[u8]>>) {
         let key = row.key();
-        let value = encoded(row);
+        let value = if R::TABLE == Table::Group { long_lists::lists_last(encoded(row)) } else { encoded(row) };
         let old = self.set(R::TABLE, &key, Some(value.clone()));
         let (before, after) = match &old {
             Some(old) if upto(old, R::INDEX_TAG_LAST) == upto(&value, R::INDEX_TAG_LAST) => Default::default(),

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use prost::encoding::{DecodeContext, decode_key, skip_field};
-
 use super::{IndexKey, Place, Shared, State, Table};
 use crate::Feature;
 use crate::id::Id;
@@ -78,20 +76,6 @@ impl State {
         let key = group.number.to_be_bytes();
         let numbers = self.rows_under::<Members>(&key).flat_map(|chunk| chunk.users);
         numbers.filter_map(|number| self.find(IndexKey::Number(number))).collect()
-    }
-
-    /// A group with an empty list of members, which takes much less time than decoding a long one.
-    pub fn group_without_users(&self, id: Id) -> Option<Group> {
-        let (mut rest, mut kept) = (&self.stored(Table::Group, &id.key())?[..], Vec::new());
-        while !rest.is_empty() {
-            let field = rest;
-            let (tag, kind) = decode_key(&mut rest).ok()?;
-            skip_field(kind, tag, &mut rest, DecodeContext::default()).ok()?;
-            if tag != Group::USERS_TAG {
-                kept.extend_from_slice(&field[..field.len() - rest.len()]);
-            }
-        }
-        Some(super::decoded(&kept))
     }
 
     /// Groups that a user is in, without their lists of members; numbers of deleted groups are skipped.

@@ -233,6 +233,9 @@ fn policy_tests_follow_a_renamed_user() {
     let user = replica.state.user_named("ann").unwrap().id();
     let change = Some(UserChange::Rename(UserNames { user_name: Some("lee".into()), display_name: None }));
     replica.done(replica.owner(), Body::ChangeUser(ChangeUser { user, change }));
-    let checked = policy::check_expected(&replica.state, replica.now_ms);
-    assert_eq!((checked.met, checked.skipped), (1, Vec::new()));
+    for _ in ["after the rename", "after the old file"] {
+        let checked = policy::check_expected(&replica.state, replica.now_ms);
+        assert_eq!((checked.met, checked.skipped), (1, Vec::new()));
+        replica.done(replica.owner(), testing::apply(testing::objects(tested)));
+    }
 }

@@ -83,7 +83,7 @@ impl GroupFiles {
         for group in own(after) {
             let has_role = group.role() != Unspecified;
             for earlier in then.into_iter().chain(has_role.then_some(before)) {
-                let old = earlier.by_id::<Group>(group.id());
+                let old = earlier.by_id::<Group>(group.id()).or_else(|| earlier.listed_group(&group.display_name));
                 // It was deleted and has returned, or somebody has got a name that it waited for.
                 if before.by_id::<Group>(group.id()).is_none()
                     || old.iter().flat_map(|it| &it.users).any(|it| it.id.is_none())
@@ -211,6 +211,25 @@ fn a_file_does_not_admit_the_successor_of_a_removed_administrator() {
     let admins = world.state().group_named("sales").unwrap();
     assert!(world.refused.is_empty(), "{:?}", world.refused);
     assert_eq!(Vec::from_iter(members(world.state(), &admins).into_values()), ["local/bob"]);
+}
+
+#[test]
+fn a_file_means_the_member_who_had_a_name_however_often_they_are_renamed() {
+    let start = [AddUser("ann", "sales", false), RenameUser("local/ann", "bob"), ExportGroups];
+    let later = [RenameUser("local/bob", "lee"), RenameUser("local/lee", "kim"), AddUser("bob", "", false)];
+    let world = World::after(&[&start[..], &later, &[ReapplyGroups(false)]].concat());
+    assert!(world.refused.is_empty() && world.violations.is_empty(), "{:?} {:?}", world.refused, world.violations);
+    let group = world.state().group_named("sales").unwrap();
+    assert_eq!(Vec::from_iter(members(world.state(), &group).into_values()), ["local/kim"]);
+}
+
+#[test]
+fn a_successor_is_denied_until_they_are_removed_from_the_group() {
+    let denied = [AddUser("ann", "temps", false), Step::Apply(Deny("one", Target::Group("temps")))];
+    let steps = [&denied[..], &[DeleteLocalUser("local/ann"), AddUser("ann", "", false)]].concat();
+    let before = World::after(&steps).replica.state;
+    let after = World::after(&[&steps[..], &[Regroup("local/ann", "temps", false)]].concat()).replica.state;
+    assert_eq!(crate::effects::between(&before, &after), [policy::effects::Target::Application("crm".into())]);
 }
 
 #[test]

@@ -348,7 +348,7 @@ fn upgrade_version_4(older: Option<PathBuf>) {
     check(&released, 45);
     // A connector of this release follows a rotation without an upgrade.
     rotate_ca(&mut released, None);
-    migrate_groups(&released, &["blocked", "staff"]);
+    migrate_groups(&released, &["blocked", "staff", "temps"]);
     check_version_4(&released);
 }
 

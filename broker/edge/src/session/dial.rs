@@ -169,7 +169,6 @@ async fn try_dial(
     };
     // A hop through a proxy takes several round trips more.
     let is_detour = here.as_ref().and_then(|end| end.machine.get()).is_some_and(|machine| !machine.way.is_empty());
-    let confirm_by = begun + if is_detour || is_patient { READY_TIMEOUT } else { CONFIRM_TIMEOUT };
     let hold_ms = leg.as_ref().map_or(0, |leg| leg.hold_ms);
     let hop_id =
         if here.is_some() && session.leg.resumes.is_none() && session.offline.is_none() && edge.has_room_for_spare() {
@@ -178,6 +177,8 @@ async fn try_dial(
             0
         };
     let dial = Dial { leg, hop: hop_id, ..message(edge, &state, session, segment, connector, &ticket, hop.is_some()) };
+    let is_slow = is_detour || !dial.compare.is_empty();
+    let confirm_by = begun + if is_slow || is_patient { READY_TIMEOUT } else { CONFIRM_TIMEOUT };
     let answer = first_answer(ways, |via| ask(edge, &state, session, via, connector, dial.clone()));
     let mut taken = None;
     tokio::pin!(answer);

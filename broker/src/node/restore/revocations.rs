@@ -10,7 +10,7 @@ use selvedge_cluster::restore::in_directory;
 use selvedge_domain::audit::{Change, lost};
 use selvedge_domain::command::{Disabled, Subject};
 use selvedge_domain::decide::Beyond;
-use selvedge_domain::rows::{Account, EnrolKind, Group, User};
+use selvedge_domain::rows::{Account, EnrolKind, User};
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Id, State};
 use serde::Deserialize as _;
@@ -127,7 +127,7 @@ fn take_row(row: SavedRow, state: &State, beyond: &mut Beyond) {
         SavedRow::Deleted(Deleted { table, id: Some(id) }) => match table.as_str() {
             "user" => beyond.disabled.push(id),
             "group" => {
-                let Some(group) = state.by_id::<Group>(id) else { return };
+                let Some(group) = state.group_without_users(id) else { return };
                 let members = state.rows::<User>().filter(|user| user.groups.contains(&group.number));
                 beyond.left.push((id, members.map(|user| user.id()).collect()));
             }
@@ -198,6 +198,7 @@ fn revoke(kind: &str, which: &str, state: &State, beyond: &mut Beyond) {
 #[cfg(test)]
 mod tests {
     use selvedge_domain::RowChange;
+    use selvedge_domain::rows::Group;
     use selvedge_domain::rows::{Connector, Device, Row};
     use selvedge_domain::state::Meta;
 

@@ -3,6 +3,8 @@
 //! **Invariant:** tokens and enrolment secrets of earlier epochs are void, and identities that nobody vouches for are
 //! held.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::secret;
 use crate::Feature;
 use crate::command::{Disabled, PutBroker, Rejected, RejectedCode, Release, Subject};
@@ -211,13 +213,17 @@ fn apply_beyond(draft: &mut Draft, beyond: &Beyond) {
         }
         bar::set(draft, *subject, true);
     }
-    for (group, users) in &beyond.left {
+    let mut left: BTreeMap<Id, BTreeSet<Id>> = BTreeMap::new();
+    beyond.left.iter().for_each(|(group, users)| left.entry(*group).or_default().extend(users));
+    let mut has_changed_list = false;
+    for (group, users) in &left {
         if let Some(mut row) = draft.state.by_id::<Group>(*group) {
             // The next change of a list would add them again.
             if row.users.extract_if(.., |listed| listed.id.is_some_and(|id| users.contains(&id))).count() > 0 {
                 draft.emit(Event::GroupPut(row.clone()));
+                has_changed_list = true;
             }
-            crate::decide::people::end_date::forget_members(draft, &row, users);
+            crate::decide::people::end_date::forget_members(draft, &row, &Vec::from_iter(users.iter().copied()));
             let users = users.iter().filter_map(|id| draft.state.by_id::<User>(*id));
             let mut removed: Vec<u32> =
                 users.filter(|user| user.groups.contains(&row.number)).map(|user| user.number).collect();
@@ -227,6 +233,9 @@ fn apply_beyond(draft: &mut Draft, beyond: &Beyond) {
                 draft.emit(Event::MembersChanged(MembersChanged { group: Some(*group), added: Vec::new(), removed }));
             }
         }
+    }
+    if has_changed_list && draft.state.supports(Feature::OneGroupKind) {
+        crate::decide::policy::revision::next(draft, "members who left after the backup");
     }
     if draft.state.supports(Feature::EndDates) {
         crate::decide::people::end_date::restore(draft, &beyond.end_dates);

@@ -147,7 +147,7 @@ pub(crate) fn deleted_local_group(
         name,
         row: group.encode_to_vec(),
         deleted: true,
-        transition: None,
+        ..Replaced::default()
     })
 }
 
@@ -158,8 +158,12 @@ pub(crate) fn undo_deleted(earlier: &mut State, replaced: &Replaced, next: &Revi
     if !group.is_local {
         return false;
     }
+    if group.created_ms > next.time_ms {
+        earlier.put_stored(Table::Group, &group.id().key(), None);
+        return true;
+    }
     let users = match replaced.deleted {
-        true => (group.created_ms <= next.time_ms).then(|| std::mem::take(&mut group.users)),
+        true => Some(std::mem::take(&mut group.users)),
         false => earlier.by_id::<Group>(group.id()).map(|list| list.users),
     };
     if let Some(users) = users {

@@ -41,7 +41,7 @@ pub(crate) fn create_in(draft: &mut Draft, directory: Id, fields: &GroupFields) 
         denied_names: Vec::new(),
         disabled: false,
         is_kept: false,
-        removed: Vec::new(),
+        former_users: Vec::new(),
         // Brokers create the groups of GitHub teams.
         is_local: !matches!(draft.actor.kind, ActorKind::Directory | ActorKind::Broker)
             && draft.state.supports(Feature::LocalGroups),
@@ -88,7 +88,7 @@ pub(crate) fn change_in(draft: &mut Draft, directory: Id, change: &ChangeGroup) 
         is_local: group.is_local && draft.actor.kind != ActorKind::Directory,
         is_kept: false,
         users: Vec::new(),
-        removed: Vec::new(),
+        former_users: Vec::new(),
         ..group.clone()
     };
     if changed == group && added.is_empty() && removed.is_empty() {

@@ -20,8 +20,8 @@ use crate::rows::{AdminRole, Group, Reference, User};
 use crate::state::{IndexKey, Table, Unnamed};
 use crate::{Event, Feature, Id, Rejected, RejectedCode, State, spec};
 
-/// Removed members that a group remembers.
-const REMOVED_MAX: usize = 1_000;
+/// Former names and members that a group remembers.
+const FORMER_USERS_MAX: usize = 1_000;
 
 /// Adds a user to groups, which are created if they are missing, and removes the user from others.
 pub(crate) fn regroup(draft: &mut Draft, user: &User, changes: &GroupChanges) -> Result<(), Rejected> {
@@ -31,7 +31,11 @@ pub(crate) fn regroup(draft: &mut Draft, user: &User, changes: &GroupChanges) ->
     for written in &changes.add {
         match draft.state.editable_groups(written).into_iter().next() {
             Some(group) => set_member(draft, group, user, true)?,
-            None => create(draft, written, user)?,
+            None => {
+                if create(draft, written, user)? {
+                    revision::next(draft, &format!("changed the groups of `{}`", user.user_name));
+                }
+            }
         }
     }
     for written in &changes.remove {
@@ -152,22 +156,24 @@ fn set_member(draft: &mut Draft, group: Group, user: &User, joins: bool) -> Resu
     if joins {
         list.users.retain(|listed| listed.id != user.id || !has_passed(listed.expires_ms, draft.now_ms()));
     }
-    if list.users.iter().any(|listed| listed.id == user.id) == joins {
-        return Ok(());
-    }
-    // The user takes the place of a deleted one of the same name.
+    // The user takes the place of a deleted one of the same name, or leaves the denies that came with it.
+    let is_one_kind = draft.state.supports(Feature::OneGroupKind);
     let is_predecessor = |it: &Reference| {
-        joins
+        (joins || is_one_kind)
             && it.directory == user.directory
             && it.awaited().eq_ignore_ascii_case(&user.user_name)
             && !crate::policy::is_there(draft.state, it)
     };
-    list.removed.retain(|it| it.id != user.id && !(joins && it.name.eq_ignore_ascii_case(&user.user_name)));
-    if !joins && draft.state.supports(Feature::OneGroupKind) && draft.state.is_privileged_group(list.id()) {
-        list.removed.extend(list.users.iter().filter(|listed| listed.id == user.id).cloned());
-        list.removed.drain(..list.removed.len().saturating_sub(REMOVED_MAX));
+    let is_listed = list.users.iter().any(|it| it.id == user.id || (!joins && is_predecessor(it)));
+    if is_listed == joins {
+        return Ok(());
     }
-    list.users.retain(|listed| listed.id != user.id && !is_predecessor(listed));
+    let gone = Vec::from_iter(list.users.extract_if(.., |listed| listed.id == user.id || is_predecessor(listed)));
+    if joins {
+        list.former_users.retain(|it| !it.name.eq_ignore_ascii_case(&user.user_name));
+    } else if is_one_kind && draft.state.is_privileged_group(list.id()) {
+        gone.into_iter().for_each(|entry| remember(&mut list, entry));
+    }
     list.users.extend(joins.then(|| listed(user)));
     store_list(draft, list, before)?;
     revision::next(draft, &format!("changed the groups of `{}`", user.user_name));
@@ -186,7 +192,8 @@ fn store_list(draft: &mut Draft, list: Group, before: usize) -> Result<(), Rejec
     Ok(())
 }
 
-fn create(draft: &mut Draft, written: &str, user: &User) -> Result<(), Rejected> {
+/// Returns true if the new group is a configuration object, which needs a revision.
+fn create(draft: &mut Draft, written: &str, user: &User) -> Result<bool, Rejected> {
     let name = draft.state.without_local_prefix(written);
     if name.is_empty() || name.trim() != name || name.contains('/') {
         return Err(invalid("a local group's name must not be empty, contain `/`, or begin or end with a space"));
@@ -204,7 +211,7 @@ fn create(draft: &mut Draft, written: &str, user: &User) -> Result<(), Rejected>
     let local = draft.state.local_directory().filter(|local| local.id == user.directory);
     if let Some(local) = local.as_ref().filter(|_| !draft.state.supports(Feature::OneGroupKind)) {
         let fields = GroupFields { display_name: name.to_owned(), members: vec![user.id()], ..Default::default() };
-        return group::create_in(draft, local.id(), &fields);
+        return group::create_in(draft, local.id(), &fields).map(|()| false);
     }
     let mut list = spec::Group { name: name.to_owned(), users: vec![user.user_name.clone()], ..Default::default() };
     match local {
@@ -212,8 +219,13 @@ fn create(draft: &mut Draft, written: &str, user: &User) -> Result<(), Rejected>
         None => check_name(name)?,
     }
     user_list::put(draft, &list, Some(vec![listed(user)]), None)?;
-    revision::next(draft, &format!("changed the groups of `{}`", user.user_name));
-    Ok(())
+    Ok(true)
+}
+
+/// Keeps a name bound to its user, although the list no longer has it.
+pub(crate) fn remember(list: &mut Group, entry: Reference) {
+    list.former_users.push(entry);
+    list.former_users.drain(..list.former_users.len().saturating_sub(FORMER_USERS_MAX));
 }
 
 pub(crate) fn listed(user: &User) -> Reference {

@@ -94,6 +94,9 @@ pub(crate) fn update(
         bar::keep(draft, &user, draft.next_id());
         user_list::remember_name(draft, &user);
     }
+    if is_renamed && draft.state.supports(Feature::OneGroupKind) {
+        user_list::remember_former_name(draft, &user);
+    }
     // A leaver who is moved aside leaves their tests to whoever takes the name.
     let follows = is_renamed && fields.active && draft.state.supports(Feature::TestsFollowUsers);
     let tests = if follows { reference::tests_of(draft.state, &user) } else { Vec::new() };

@@ -32,34 +32,38 @@ pub(crate) fn put(
             && rollback.is_some_and(|it| it.state().group_head(old.id()).is_some())
     };
     let old = draft.state.listed_group(&group.name).filter(|old| !is_other(old));
+    let name = &group.name;
+    let is_one_kind = draft.state.supports(Feature::OneGroupKind);
+    let most = draft.state.group_users_max();
+    let migrated = old.as_ref().filter(|_| is_one_kind).map_or(0, |old| old.users.len());
+    if name.contains('/') && !is_one_kind {
+        return Err(has_slash(name));
+    }
+    if group.users.len() > most.max(migrated) {
+        let message = format!("group `{name}`: at most {most} users; a directory can have larger groups");
+        return Err(Rejected::new(RejectedCode::Limit, message));
+    }
     let mut row = match &old {
         Some(old) => old.clone(),
         None => empty(draft, group, then.as_ref(), restored.is_some())?,
     };
-    let name = &group.name;
-    let most = draft.state.group_users_max();
-    if group.users.len() > most.max(row.users.len()) {
-        let message = format!("group `{name}`: at most {most} users; a directory can have larger groups");
-        return Err(Rejected::new(RejectedCode::Limit, message));
-    }
-    // Of two entries with one name, the later counts.
-    let known = restored.clone().unwrap_or_else(|| [&row.removed[..], &row.users].concat());
-    let mut users = listed(draft, group, &known, row.is_kept)?;
+    let mut users = listed(draft, group, restored.as_ref().unwrap_or(&row.users), &row)?;
     if rollback.is_some() && row.role() != AdminRole::Unspecified {
         keep_only_present(&mut users, &row.users);
-    } else if restored.is_none() && draft.state.supports(Feature::OneGroupKind) {
+    } else if restored.is_none() && is_one_kind {
         keep_expired(&mut users, &row.users, draft.now_ms());
     }
     // Invitations decide the order and spelling of such a group's members, and a file need not agree with them.
     if !row.is_kept || memberships(&users) != memberships(&row.users) {
-        if users != row.users && restored.is_none() {
-            row.removed.clear();
-        }
         row.users = users;
     }
     let is_kept = group.prune.map(|prune| !prune);
     let was_kept = then.map(|then| then.is_kept || row.role() != AdminRole::Unspecified);
     row.is_kept = was_kept.or(is_kept).unwrap_or(row.is_kept);
+    if name.contains('/') && !row.is_kept && rollback.is_none() {
+        // Pruning would look for the bare name in the files.
+        return Err(invalid(format!("group `{name}` can be pruned, so write its name without the directory")));
+    }
     if row.directory.is_none() && !name.contains('/') {
         row.display_name.clone_from(name);
     }
@@ -85,7 +89,7 @@ fn empty(draft: &mut Draft, group: &spec::Group, then: Option<&Group>, may_be_tw
     // An export may be applied to a cluster that has no local directory yet.
     let name = name.strip_prefix("local/").filter(|_| is_one_kind).unwrap_or(name);
     if name.contains('/') && then.is_none() {
-        return Err(invalid(format!("group `{name}`: the name must not contain `/`")));
+        return Err(has_slash(name));
     }
     if group.prune == Some(false) || then.is_some() {
         // Invitations allow more characters than files.
@@ -113,12 +117,17 @@ fn empty(draft: &mut Draft, group: &spec::Group, then: Option<&Group>, may_be_tw
         number: state.meta.group_number_next,
         directory,
         is_local: directory.is_some(),
+        is_kept: is_qualified,
         display_name: name.to_owned(),
         created_ms: draft.now_ms(),
         ..Group::default()
     };
     draft.state.meta.group_number_next += 1;
     Ok(row)
+}
+
+fn has_slash(name: &str) -> Rejected {
+    invalid(format!("group `{name}`: the name must not contain `/`"))
 }
 
 /// A rollback never adds to a group with a role, and never extends a membership of it.
@@ -171,19 +180,17 @@ pub(crate) fn delete(draft: &mut Draft, name: &str) -> Result<(), Rejected> {
     Ok(())
 }
 
-/// The users of a list. Each name stays with the person who had it in the list before; with
-/// `any_spelling`, also if it is written in another case, or with or without `local/`.
-fn listed(
-    draft: &Draft,
-    group: &spec::Group,
-    old: &[Reference],
-    any_spelling: bool,
-) -> Result<Vec<Reference>, Rejected> {
+/// The users of a list. Each name stays with the person who had it in the `old` list, or among the `stored` group's former
+/// names.
+fn listed(draft: &Draft, group: &spec::Group, old: &[Reference], stored: &Group) -> Result<Vec<Reference>, Rejected> {
     let written: Vec<PolicyReference> =
         group.users.iter().map(|name| PolicyReference { kind: "User".to_owned(), name: name.clone() }).collect();
     let mut before = reference::matched(draft.state, old, &written);
-    if any_spelling && before.contains(&None) {
-        match_spellings(draft.state, old, &group.users, &mut before);
+    // Invitations have chosen the spelling in a kept group.
+    for entries in [if stored.is_kept { old } else { &[] }, &stored.former_users] {
+        if !entries.is_empty() && before.contains(&None) {
+            match_spellings(draft.state, entries, &group.users, &mut before);
+        }
     }
     let dates = super::end_date::of_members(group)?;
     let (mut users, mut seen) = (Vec::new(), BTreeSet::new());
@@ -250,12 +257,7 @@ pub(crate) fn remember_name(draft: &mut Draft, user: &User) {
     if !draft.is_cautious() {
         return;
     }
-    let is_one_kind = draft.state.supports(Feature::OneGroupKind);
-    let dated = user.membership_ends.iter().map(|end| end.group).filter(|_| is_one_kind);
-    let mut ids = Vec::from_iter(draft.state.group_ids_of(user));
-    ids.extend(Vec::from_iter(dated.filter(|id| !ids.contains(id))));
-    let groups = ids.into_iter().filter_map(|id| draft.state.by_id::<Group>(id));
-    let lists = Vec::from_iter(groups.filter(|group| draft.state.has_list(group)));
+    let lists = lists_of(draft.state, user);
     let names = reference::names_of(draft.state, user.directory, &user.user_name);
     for mut list in lists {
         // An earlier name that somebody else has now must go on denying them.
@@ -274,6 +276,22 @@ pub(crate) fn remember_name(draft: &mut Draft, user: &User) {
         }
         draft.emit(Event::GroupPut(list));
     }
+}
+
+/// Before a user is renamed: files that still have the name go on meaning this user.
+pub(crate) fn remember_former_name(draft: &mut Draft, user: &User) {
+    for mut list in lists_of(draft.state, user) {
+        local_group::remember(&mut list, local_group::listed(user));
+        draft.emit(Event::GroupPut(list));
+    }
+}
+
+/// The groups that list a user, also with a membership that has expired.
+fn lists_of(state: &State, user: &User) -> Vec<Group> {
+    let dated = user.membership_ends.iter().map(|end| end.group).filter(|_| state.supports(Feature::OneGroupKind));
+    let mut ids = Vec::from_iter(state.group_ids_of(user));
+    ids.extend(Vec::from_iter(dated.filter(|id| !ids.contains(id))));
+    ids.into_iter().filter_map(|id| state.by_id::<Group>(id)).filter(|group| state.has_list(group)).collect()
 }
 
 impl State {

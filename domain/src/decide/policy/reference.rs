@@ -83,6 +83,15 @@ pub(crate) fn put_policy(
         return Err(crate::decide::not_found("directory", unknown));
     }
     let mode = if policy.simulate { rows::PolicyMode::Simulate } else { rows::PolicyMode::Enforce };
+    let mut renamed_users = old.as_ref().map(|old| old.renamed_users.clone()).unwrap_or_default();
+    renamed_users.retain(|user| is_there(draft.state, user));
+    let with_current_name = |test: &spec::Expected| {
+        let is_gone = || draft.state.user_id_named(&test.user) == Err(Unnamed::Unknown);
+        match renamed_users.iter().rfind(|user| user.name.eq_ignore_ascii_case(&test.user) && is_gone()) {
+            Some(user) => spec::Expected { user: name_now(draft.state, user), ..test.clone() },
+            None => test.clone(),
+        }
+    };
     let mut row = Policy {
         id: Some(old.as_ref().map_or(draft.next_id(), Policy::id)),
         name: name.clone(),
@@ -92,7 +101,8 @@ pub(crate) fn put_policy(
         mode: mode as i32,
         allow: policy.allow.clone(),
         deny: policy.deny.clone(),
-        tests: policy.tests.clone(),
+        tests: policy.tests.iter().map(with_current_name).collect(),
+        renamed_users: renamed_users.clone(),
         expires_ms,
         expired: crate::end_date::has_passed(expires_ms, draft.now_ms()),
         scope,
@@ -292,14 +302,20 @@ pub(crate) fn tests_of(state: &State, user: &rows::User) -> Vec<(Policy, Vec<usi
 
 /// After a rename: writes the user's new name into the tests from [`tests_of`], which would be skipped otherwise.
 pub(crate) fn rename_in_tests(draft: &mut Draft, user: Id, tests: Vec<(Policy, Vec<usize>)>) {
-    let renamed = |(mut policy, own): (Policy, Vec<usize>)| {
+    if tests.is_empty() {
+        return;
+    }
+    for (mut policy, own) in tests {
         for at in own {
-            policy.tests[at].user = name_now(draft.state, &bound("User", &policy.tests[at].user, user));
+            let former = bound("User", &policy.tests[at].user, user);
+            policy.tests[at].user = name_now(draft.state, &former);
+            policy.renamed_users.retain(|known| known.name != former.name);
+            policy.renamed_users.push(former);
         }
-        policy
-    };
-    let policies = tests.into_iter().map(renamed).collect();
-    put_all(draft, policies);
+        policy.renamed_users.drain(..policy.renamed_users.len().saturating_sub(POLICY_TESTS_MAX));
+        draft.emit(Event::PolicyPut(policy));
+    }
+    revision::next(draft, "a user in its tests was renamed");
 }
 
 /// The names by which policies can refer to an object.

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use prost::Message as _;
+
 use crate::Feature;
 use crate::decide::Draft;
 use crate::decide::legacy::local_group;
@@ -74,18 +76,39 @@ fn replaced(draft: &mut Draft) -> Vec<Replaced> {
         };
         if before.as_ref() != after {
             let row = before.as_ref().map(|row| row.to_vec()).unwrap_or_default();
-            replaced.push(Replaced {
-                table: table as u32,
-                id: Some(id),
-                name,
-                row,
-                deleted: after.is_none(),
-                transition,
-            });
+            let (table_number, deleted) = (table as u32, after.is_none());
+            let mut one =
+                Replaced { table: table_number, id: Some(id), name, row, deleted, transition, ..Replaced::default() };
+            if let Some(after) = after.filter(|_| is_one_kind && table == Table::Group && before.is_some()) {
+                leave_out_same_users(&mut one, &decoded(after));
+            }
+            replaced.push(one);
         }
     }
     draft.mark_revision();
     replaced
+}
+
+/// Otherwise a few invitations into a large group would push everything else out of the history. Only commands that
+/// begin a revision may move the entries of a list.
+fn leave_out_same_users(replaced: &mut Replaced, after: &rows::Group) {
+    let mut before = rows::Group { former_users: Vec::new(), ..decoded(&replaced.row) };
+    let (old, new) = (&before.users, &after.users);
+    let first = old.iter().zip(new).take_while(|(old, new)| old == new).count();
+    let last = old[first..].iter().rev().zip(new[first..].iter().rev()).take_while(|(old, new)| old == new).count();
+    before.users = old[first..old.len() - last].to_vec();
+    replaced.row = before.encode_to_vec();
+    replaced.same_first = u32::try_from(first).expect("a list is shorter than that");
+    replaced.same_last = u32::try_from(last).expect("a list is shorter than that");
+}
+
+/// The group before a change, given the group after it. None if a directory has deleted or emptied it since.
+fn with_same_users(replaced: &Replaced, after: rows::Group) -> Option<rows::Group> {
+    let (before, mut users): (rows::Group, _) = (decoded(&replaced.row), after.users);
+    let first = replaced.same_first as usize;
+    let end = users.len().checked_sub(replaced.same_last as usize).filter(|end| first <= *end)?;
+    users.splice(first..end, before.users);
+    Some(rows::Group { users, ..before })
 }
 
 /// ID and name of a configuration object; none for all other rows.
@@ -133,8 +156,11 @@ impl State {
             return None;
         }
         let mut state = self.clone();
+        // Stored only at the end: a long list may have changed in every revision.
+        let mut lists: BTreeMap<Id, rows::Group> = BTreeMap::new();
         for revision in later.iter().rev() {
             if revision.version_before != 0 {
+                std::mem::take(&mut lists).values().for_each(|list| _ = state.put(list));
                 cluster.version = revision.version_before;
             }
             for replaced in revision.replaced.iter().rev() {
@@ -146,12 +172,20 @@ impl State {
                         (false, None) => local_group::undo_deleted(&mut state, replaced, &later[0]),
                         _ => false,
                     };
-                if !is_settled {
+                if is_settled {
+                    continue;
+                }
+                if table == Table::Group && (replaced.same_first, replaced.same_last) != (0, 0) {
+                    let after = lists.remove(&id).or_else(|| state.by_id(id));
+                    lists.extend(after.and_then(|after| with_same_users(replaced, after)).map(|before| (id, before)));
+                } else {
+                    lists.remove(&id);
                     let row = (!replaced.row.is_empty()).then(|| replaced.row.as_slice().into());
                     state.put_stored(table, &id.key(), row);
                 }
             }
         }
+        lists.values().for_each(|list| _ = state.put(list));
         cluster.policy_revision = number;
         state.put(&cluster);
         Some(state)
@@ -167,6 +201,30 @@ mod tests {
 
     fn ports(state: &State) -> Vec<u32> {
         state.rows::<rows::Segment>().flat_map(|row| row.ports).map(|range| range.first).collect()
+    }
+
+    #[test]
+    fn a_change_of_a_long_list_takes_little_room_and_is_undone_exactly() {
+        let mut replica = Replica::new();
+        let mut names = Vec::from_iter((0..300).map(|number| format!("user{number}")));
+        let mut versions = Vec::new();
+        for change in 0..5 {
+            match change {
+                0 => {}
+                1 => names.push("last".to_owned()),
+                2 => _ = names.remove(150),
+                3 => names.insert(0, "first".to_owned()),
+                _ => _ = names.pop(),
+            }
+            let group = crate::spec::Group { name: "all".into(), users: names.clone(), ..Default::default() };
+            replica.done(replica.owner(), apply(vec![crate::testing::put(crate::spec::Object::Group(group))]));
+            versions.push((crate::policy::revision(&replica.state), names.clone()));
+        }
+        assert!(replica.state.sizes(Table::Revision).all(|(_, bytes)| bytes < 200));
+        for (number, names) in versions {
+            let then = replica.state.at_revision(number).unwrap();
+            assert_eq!(then.group_spec(&then.listed_group("all").unwrap()).users, names);
+        }
     }
 
     #[test]

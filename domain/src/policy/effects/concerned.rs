@@ -209,7 +209,13 @@ impl Concerned {
     }
 
     fn add_groups(&mut self, sides: Sides<'_>) {
-        let apart_from_members = |it: &Group| Group { users: Vec::new(), version: 0, modified_ms: 0, ..it.clone() };
+        let apart_from_members = |it: &Group| Group {
+            users: Vec::new(),
+            former_users: Vec::new(),
+            version: 0,
+            modified_ms: 0,
+            ..it.clone()
+        };
         for id in differing(sides, apart_from_members) {
             self.add_members(sides, id, &Audience { groups: [id].into(), ..Audience::default() });
             self.users.extend(sides.iter().flat_map(|it| members(it.state, id)));

@@ -60,7 +60,8 @@ fn admitted(seed: u64, version: u32, holds_vanished: bool) -> BTreeSet<&'static 
         match random.random_range(0..4) {
             0 => source.is_filtered ^= true,
             1 => source.is_misspelt ^= true,
-            _ => source.generations[random.random_range(..NAMES.len())] += 1,
+            // One account stays: with none left that has had the attribute, nothing shows that it has vanished.
+            _ => source.generations[random.random_range(1..NAMES.len())] += 1,
         }
         let (stored, listing) = (read(&replica.state), source.listing());
         let plan = Plan::new(&stored, &listing, &Withheld::default());

@@ -93,7 +93,9 @@ pub(crate) fn parse(text: &str) -> Result<u64, Problem> {
 /// The end dates of a user's memberships, by the name of the group.
 pub(crate) fn of_memberships(state: &Applied, user: &User) -> BTreeMap<String, u64> {
     let current = user.membership_ends.iter().filter(|end| user.groups.contains(&end.number));
-    current.filter_map(|end| Some((state.unique_name(&state.by_id::<Group>(end.group)?), end.expires_ms))).collect()
+    current
+        .filter_map(|end| Some((state.unique_name(&state.group_without_users(end.group)?), end.expires_ms)))
+        .collect()
 }
 
 /// Notes for the groups that a user is added to, but is in already until a date.

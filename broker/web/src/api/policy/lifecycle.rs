@@ -64,7 +64,9 @@ pub(crate) fn skipped(keys: &[Key]) -> Vec<String> {
     let names = Vec::from_iter(keys.iter().map(|key| format!("{:?} `{}`", key.kind, key.name)));
     let warning = || {
         let names = selvedge_domain::words::some_of(&names);
-        format!("skipped {names}, which team leads have deleted: remove `delegated_to` to create it anyway")
+        format!(
+            "skipped {names}, because team leads have deleted or renamed something since this export: export again, or remove `delegated_to`"
+        )
     };
     Vec::from_iter((!keys.is_empty()).then(warning))
 }

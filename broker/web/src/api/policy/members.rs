@@ -30,7 +30,10 @@ fn left_alone(state: &State, revision: u64) -> Option<String> {
     let is_unknown = |group: &Group| then.group_without_users(group.id()).is_some_and(|old| old.is_local);
     let names = Vec::from_iter(state.listed_groups().filter(is_unknown).map(|it| format!("`{}`", it.display_name)));
     (!names.is_empty()).then(|| {
-        format!("the members of {} stay as they are: their history begins with cluster version 5", some_of(&names))
+        format!(
+            "the rollback leaves {} alone: the history of invited groups begins with cluster version 5",
+            some_of(&names)
+        )
     })
 }
 
@@ -101,6 +104,6 @@ mod tests {
         let restores = Some(policy::revision(&replica.state));
         replica.done(replica.owner(), Body::RaiseMinVersion(RaiseMinVersion { version: 5 }));
         let said = warned(&mut replica, Apply { restores, ..Apply::default() });
-        assert!(said.starts_with("the members of `ops` stay as they are"), "{said}");
+        assert!(said.starts_with("the rollback leaves `ops` alone"), "{said}");
     }
 }
