@@ -27,7 +27,7 @@ use selvedge_storage::state::{ApplyBatch, StateStore};
 use selvedge_storage::{DataDir, inspect};
 use serde::Serialize;
 
-pub use beyond::in_directory;
+pub use beyond::{in_directory, read_directory};
 pub use left_out::LeftOut;
 
 use crate::convert;

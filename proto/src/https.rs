@@ -124,6 +124,25 @@ pub async fn authorities(web: &str) -> Result<Option<Authorities>, Error> {
     }
 }
 
+/// Where a machine that reaches no broker shows its checkpoint.
+pub const CHECKPOINT_PATH: &str = "/enrol/v1/checkpoint";
+
+/// The request to [`CHECKPOINT_PATH`].
+#[derive(Debug, serde::Serialize, serde::Deserialize)]
+pub struct ShownCheckpoint {
+    /// An encoded `SignedCheckpoint`, in hex.
+    pub checkpoint: String,
+}
+
+/// Shows a checkpoint, which is no secret. The listener is not authenticated, because one that was rolled back may have a
+/// CA that the caller no longer trusts; so its response means nothing.
+///
+/// **Errors**: if there is no response.
+pub async fn show_checkpoint(web: &str, checkpoint: &[u8]) -> Result<(), Error> {
+    let body = serde_json::json!(ShownCheckpoint { checkpoint: hex::encode(checkpoint) }).to_string();
+    post_trusting(web, tls::unverified_web_client()?, CHECKPOINT_PATH, &body).await.map(drop)
+}
+
 /// Gets `path` from a listener that has proven the pinned key. The caller must limit the size and duration of the body.
 ///
 /// **Errors**: as [`post`].

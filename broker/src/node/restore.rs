@@ -91,9 +91,7 @@ pub fn restore(config: &Valid, options: &Options) -> Result<Restored, Error> {
     }
     let mut beyond = Beyond { rolled_back: matches!(options.from, From::RolledBack(_)), ..Beyond::default() };
     let rolled_back = matches!(options.from, From::RolledBack(_)).then(|| source.state().assuming_rollback());
-    for path in &options.revocations {
-        revocations::merge(path, rolled_back.as_ref().unwrap_or(source.state()), &mut beyond)?;
-    }
+    revocations::merge(&options.revocations, rolled_back.as_ref().unwrap_or(source.state()), &mut beyond)?;
     let holds = rolled_back.is_some() || !source.is_whole();
     let now_ms = (tls::system_time())();
     let owner_token = zeroize::Zeroizing::new(new_owner_token());

@@ -1,12 +1,12 @@
 //! Finds what a data directory knows that an earlier state does not: what was revoked since.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use selvedge_domain::audit::lost;
 use selvedge_domain::command::{Disabled, Subject};
-use selvedge_domain::decide::Beyond;
-use selvedge_domain::rows::{Account, Certificate, Device, EnrolKind, User};
+use selvedge_domain::decide::{Beyond, LaterPeople};
+use selvedge_domain::rows::{Certificate, Device, EnrolKind};
 use selvedge_domain::state::Table;
 use selvedge_domain::{Id, State};
 use selvedge_storage::inspect;
@@ -17,6 +17,16 @@ use super::{Error, replayed};
 ///
 /// **Errors**: [`Error::InUse`], [`Error::Directory`]; [`Error::OtherCluster`].
 pub fn in_directory(path: &Path, earlier: &State) -> Result<Beyond, Error> {
+    let mut people = LaterPeople::default();
+    let mut beyond = read_directory(path, earlier, &mut people)?;
+    people.compare(earlier, &mut beyond);
+    Ok(beyond)
+}
+
+/// Like [`in_directory`], but adds what concerns users to the evidence from other sources.
+///
+/// **Errors** like [`in_directory`].
+pub fn read_directory(path: &Path, earlier: &State, people: &mut LaterPeople) -> Result<Beyond, Error> {
     if let Some(pid) = inspect::holder(path) {
         return Err(Error::InUse { path: path.to_owned(), pid });
     }
@@ -25,7 +35,7 @@ pub fn in_directory(path: &Path, earlier: &State) -> Result<Beyond, Error> {
     if id(&later) != id(earlier) {
         return Err(Error::OtherCluster { path: path.to_owned(), found: id(&later), expected: id(earlier) });
     }
-    let mut beyond = between(earlier, &later);
+    let mut beyond = between(earlier, &later, people);
     beyond.lost.extend(left_out.iter().map(|it| {
         let text = format!("a `{}` by {} in log entry {}, which crashes this build", it.command, it.actor, it.index);
         (later.position(), text)
@@ -34,7 +44,7 @@ pub fn in_directory(path: &Path, earlier: &State) -> Result<Beyond, Error> {
 }
 
 /// Returns what was revoked between two states of one cluster.
-fn between(earlier: &State, later: &State) -> Beyond {
+fn between(earlier: &State, later: &State, people: &mut LaterPeople) -> Beyond {
     let mut beyond = Beyond::default();
     if later.position() <= earlier.complete_upto() {
         return beyond;
@@ -48,32 +58,12 @@ fn between(earlier: &State, later: &State) -> Beyond {
             beyond.barred.push(Disabled::Device(old.id));
         }
     }
-    let mut left = BTreeMap::<Id, Vec<Id>>::new();
-    for old in earlier.rows::<User>() {
-        let new = later.by_id::<User>(old.id());
-        if !old.disabled && new.as_ref().is_some_and(|new| new.disabled && new.active) {
-            beyond.barred.push(Disabled::User(old.id()));
-        } else if earlier.by_id::<Account>(old.id()).is_some()
-            && new.as_ref().is_some_and(|new| new.active && new.revocations() > old.revocations())
-        {
-            beyond.reset.push(old.id());
-        } else if old.active && new.as_ref().is_none_or(|new| !new.active || new.revocations() > old.revocations()) {
-            beyond.disabled.push(old.id());
-        }
-        for group in earlier.groups_of(&old) {
-            let number = later.group_head(group.id()).map(|group| group.number);
-            let is_in = |new: &User| number.is_some_and(|number| new.groups.contains(&number));
-            if !new.as_ref().is_some_and(is_in) {
-                left.entry(group.id()).or_default().push(old.id());
-            }
-        }
-    }
+    people.read_state(earlier, later);
     for table in [Table::Group, Table::Segment] {
         let known = earlier.disabled_in(table);
         beyond.disabled_objects.extend(later.disabled_in(table).into_iter().filter(|id| !known.contains(id)));
     }
     beyond.phones = selvedge_domain::phone::Restriction::between(earlier, later);
-    beyond.left = left.into_iter().collect();
     beyond.end_dates = selvedge_domain::end_date::between(earlier, later);
     beyond.lost = lost::between(earlier, later).into_iter().map(|text| (later.position(), text)).collect();
     let unknown = |row: &Certificate| earlier.row::<Certificate>(row.serial.as_bytes()).is_none();

@@ -156,7 +156,7 @@ fn difference(kind: &str, old: Map<String, Value>, new: Map<String, Value>) -> C
     change
 }
 
-fn membership(user: &str, verb: &str, group: &str) -> String {
+pub(crate) fn membership(user: &str, verb: &str, group: &str) -> String {
     format!("user `{user}` {verb} the group `{group}`")
 }
 

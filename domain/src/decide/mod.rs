@@ -30,6 +30,7 @@ use crate::state::{Changes, IndexKey, JournalRow, Meta, RowChange, State, Table}
 use audit::alert;
 pub(crate) use cluster::epoch::begin_epoch;
 pub use cluster::epoch::{BeginEpoch, Beyond};
+pub use cluster::later::LaterPeople;
 pub(crate) use cluster::remember::Memory;
 use cluster::remember::forget_all;
 use cluster::{ca, checkpoint, epoch, forget, rewind, secret, theft, web_certificate};

@@ -60,6 +60,32 @@ fn a_rolled_back_cluster_admits_nobody_and_names_the_cure() {
 }
 
 #[test]
+fn a_rollback_to_before_a_ca_rotation_is_detected() {
+    let mut shop = Shop::open(1);
+    let deployment = &mut shop.deployment;
+    let [data, copy] = ["b1", "copy"].map(|name| deployment.path(name));
+    wait("a checkpoint", || deployment.path("connector").join("checkpoint").exists());
+    deployment.kill_broker(0);
+    assert!(Command::new("cp").args(["-a", text(&data), text(&copy)]).status().expect("cp runs").success());
+    fs::remove_file(copy.join("original")).expect("the file is removed");
+    deployment.start_broker(0);
+    deployment.ok(&["user", "disable", "ann@test.example"]);
+    crate::rotation::rotate(deployment, &["--root-key", text(&deployment.path("root.key"))]);
+    crate::rotation::rotate(deployment, &["--finish"]);
+
+    deployment.kill_broker(0);
+    fs::remove_dir_all(&data).expect("the directory is removed");
+    fs::rename(&copy, &data).expect("the directory is moved");
+    // The CLI has followed the rotation too, so only the broker can tell.
+    deployment.spawn("reverted", &["broker", "--config", text(&deployment.path("b1.toml"))]);
+    let config = deployment.path("b1.toml");
+    wait("the doctor's finding", || {
+        let report = deployment.run(&["cluster", "doctor", "--config", text(&config), "--json"]);
+        String::from_utf8_lossy(&report.stdout).contains(CURE)
+    });
+}
+
+#[test]
 fn one_command_turns_a_rollback_into_a_quarantine_with_a_new_owner_token() {
     let mut shop = Shop::open(1);
     roll_back(&mut shop);

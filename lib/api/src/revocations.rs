@@ -2,7 +2,8 @@
 //!
 //! These types require only what a restore needs, because a log receiver may have dropped or hashed any other field.
 
-use selvedge_domain::audit::lost;
+use selvedge_domain::audit::{Change, lost};
+use selvedge_domain::decide::LaterPeople;
 use selvedge_domain::end_date::{self, Saved};
 use selvedge_domain::phone::Restriction;
 use selvedge_domain::rows::EnrolKind;
@@ -43,6 +44,29 @@ impl SavedEvent {
     pub fn disabled_object(&self) -> Option<Id> {
         let is_disabled = ["group.put", "segment.put"].contains(&self.event.as_str()) && self.row["disabled"] == true;
         self.row["id"].as_str().filter(|_| is_disabled)?.parse().ok()
+    }
+
+    /// Adds what it says about users and their groups.
+    pub fn read_people(&self, state: &State, people: &mut LaterPeople) {
+        let id = |field: &str| Id::deserialize(&self.row[field]).ok();
+        match (self.event.as_str(), self.row["table"].as_str(), id("id"), id("group")) {
+            ("user.put", _, Some(user), _) => people.user_fields(self.id, user, &self.row),
+            ("deleted", Some("user"), Some(user), _) => people.user_removed(self.id, user),
+            ("deleted", Some("group"), Some(group), _) => {
+                let members = state.group_without_users(group).map(|row| state.members_of(&row)).unwrap_or_default();
+                members.iter().for_each(|user| people.membership(self.id, group, user.id(), false));
+            }
+            ("members.changed", _, _, Some(group)) => {
+                for (field, is_member) in [("added", true), ("removed", false)] {
+                    for number in Vec::<u32>::deserialize(&self.row[field]).unwrap_or_default() {
+                        if let Some(user) = people.numbered(state, number) {
+                            people.membership(self.id, group, user, is_member);
+                        }
+                    }
+                }
+            }
+            _ => {}
+        }
     }
 
     /// Reads the row; `None` for kinds of events that a restore does not look at.
@@ -152,6 +176,27 @@ pub fn disabled_objects(line: &Value) -> Vec<Id> {
     let disabled =
         changes.filter(|it| (it["kind"] == "group" || it["kind"] == "Segment") && it["new"]["disabled"] == true);
     disabled.filter_map(|change| change["id"].as_str()?.parse().ok()).collect()
+}
+
+/// The changes in a line's record. A log receiver may have dropped or hashed fields, which are then empty.
+pub fn changes(line: &Value) -> Vec<Change> {
+    let record = line.get("record").filter(|record| record.is_object()).unwrap_or(line);
+    let change = |it: &Value| {
+        let text =
+            |field: &str| it[field].as_str().filter(|text| !text.starts_with("hash:")).unwrap_or_default().to_owned();
+        let values = |field: &str| it[field].as_object().cloned().unwrap_or_default();
+        let (old, new) = (values("old"), values("new"));
+        Change {
+            kind: text("kind"),
+            name: text("name"),
+            id: text("id"),
+            user: text("user"),
+            change: text("change"),
+            old,
+            new,
+        }
+    };
+    record["changes"].as_array().into_iter().flatten().map(change).collect()
 }
 
 /// A saved [`crate::record::AdminChange`].

@@ -393,7 +393,8 @@ impl End {
     pub(crate) async fn ask_for_brokers(self: &Arc<Self>) -> Result<(), String> {
         let mut retry = QUARANTINE_RETRY;
         loop {
-            match self.ask_web_listeners().await {
+            let (answer, ()) = tokio::join!(self.ask_web_listeners(), self.show_checkpoint());
+            match answer {
                 Err(enrol::Error::Refused { code, detail, .. })
                     if code == QUARANTINED && self.spiffe.kind() != Kind::Client =>
                 {
@@ -403,6 +404,20 @@ impl End {
             }
             sleep(retry.fail_with_jitter(rand::random())).await;
         }
+    }
+
+    /// A cluster that was rolled back to before a CA rotation gets no control stream from the machines that can prove it.
+    async fn show_checkpoint(&self) {
+        let checkpoint = self.checkpoints.newest();
+        if checkpoint.is_empty() || self.anchors.signing_serial() == 0 {
+            return;
+        }
+        let show = async |web: String| {
+            if let Err(error) = selvedge_proto::https::show_checkpoint(&web, &checkpoint).await {
+                tracing::debug!(%error, "cannot show the checkpoint");
+            }
+        };
+        futures::future::join_all(self.webs().into_iter().map(show)).await;
     }
 
     async fn ask_web_listeners(self: &Arc<Self>) -> Result<(), enrol::Error> {

@@ -10,6 +10,7 @@
 mod archive;
 mod contents;
 mod key;
+mod mount;
 mod report;
 mod retention;
 mod storage;
@@ -156,6 +157,7 @@ impl Source {
 /// Enables backups if this broker is to write them.
 pub fn enable(context: &JobsContext, source: Source) {
     if source.settings.enabled && context.issuer.is_some() {
+        report::describe_metrics();
         let backups = || Arc::new(Backups::new(source, context.anchors.cluster_id(), context.cluster.node()));
         context.backups.get_or_init(backups);
     }
@@ -239,6 +241,8 @@ impl Backups {
                 true
             }
         };
+        // It may have been moved since the last check.
+        known.exposed_key.take_if(|path| !path.exists());
         known.report(&self.source, has_key, context.cluster.now_ms(), self.started.elapsed())
     }
 
@@ -248,13 +252,26 @@ impl Backups {
         if let (None, Storage::Directory(dir)) = (&self.source.settings.to, &storage) {
             fs::create_dir_all(dir).await.map_err(Error::file("create", dir))?;
         }
+        if let Some(Storage::Directory(dir)) = self.source.settings.to.clone() {
+            let node_dir = self.source.node_dir.clone();
+            let checked = tokio::task::spawn_blocking(move || mount::check(&dir, &node_dir)).await;
+            checked
+                .unwrap_or_else(|error| Err(io::Error::other(error)))
+                .map_err(Error::access("list", storage.to_string()))?;
+        }
         let mut files = Vec::new();
         for (name, bytes) in storage.list(&self.prefix).await.map_err(Error::access("list", storage.to_string()))? {
             files.extend(self.time_in(&name).map(|time_ms| self.file(time_ms, bytes)));
         }
         files.sort_by_key(|file| file.time_ms);
         let is_on_own_disk = storage.shares_disk_with(&self.source.data_dir).await;
+        let mut exposed_key = None;
+        for dir in self.source.config.parent().into_iter().chain([&*self.source.data_dir]) {
+            let path = dir.join("recovery.key");
+            exposed_key = exposed_key.or(fs::try_exists(&path).await.is_ok_and(|exists| exists).then_some(path));
+        }
         let mut known = self.known.lock();
+        known.exposed_key = exposed_key;
         known.files.clone_from(&files);
         known.is_on_own_disk = is_on_own_disk;
         Ok(files)
@@ -290,6 +307,7 @@ impl Backups {
     async fn run(self: Arc<Self>, context: Arc<JobsContext>) {
         loop {
             jobs::pause(POLL_INTERVAL).await;
+            self.known.lock().publish_metrics();
             let revision = context.cluster.state().ca_revision();
             let last = *self.last_check.lock();
             if last.is_some_and(|last| last.ca_revision == revision && last.at.elapsed() < CHECK_INTERVAL) {

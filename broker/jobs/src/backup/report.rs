@@ -1,5 +1,6 @@
 //! What `health` and the console say about a broker's backups.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use selvedge_api::backups::BackupFile;
@@ -12,12 +13,25 @@ use super::Source;
 /// working day, because some servers are switched off every night.
 const SETUP_GRACE: Duration = Duration::from_secs(4 * 3_600);
 const MINUTE_MS: u64 = 60_000;
+const LAST_BACKUP: &str = "selvedge_backup_last_timestamp_seconds";
+const FAILING: &str = "selvedge_backup_failing";
+
+pub(super) fn describe_metrics() {
+    metrics::describe_gauge!(
+        LAST_BACKUP,
+        metrics::Unit::Seconds,
+        "Unix time of this broker's newest backup; 0 for none"
+    );
+    metrics::describe_gauge!(FAILING, "1 if this broker's latest attempt to write a backup failed");
+}
 
 /// What a broker knows about its backups without asking the storage.
 #[derive(Clone, Default)]
 pub(super) struct Known {
     pub files: Vec<BackupFile>,
     pub is_on_own_disk: bool,
+    /// The recovery key, if it is still where `setup` wrote it.
+    pub exposed_key: Option<PathBuf>,
     /// Why the last attempt failed.
     pub failure: Option<String>,
 }
@@ -40,6 +54,12 @@ impl Report {
 }
 
 impl Known {
+    pub(super) fn publish_metrics(&self) {
+        let last_ms = self.files.iter().map(|file| file.time_ms).max().unwrap_or(0);
+        metrics::gauge!(LAST_BACKUP).set(Duration::from_millis(last_ms).as_secs_f64());
+        metrics::gauge!(FAILING).set(u8::from(self.failure.is_some()));
+    }
+
     pub(super) fn report(&self, source: &Source, has_key: bool, now_ms: u64, uptime: Duration) -> Report {
         let broker = source.broker.as_str();
         let problem = |kind: FindingKind, message: String, next: &str, is_finding: bool| Report {
@@ -71,6 +91,11 @@ impl Known {
             let is_finding = is_settled && source.settings.to.is_none();
             let message = format!("{last}, and backups never leave its disk");
             return problem(FindingKind::BackupLocal, message, next, is_finding);
+        }
+        if let Some(path) = &self.exposed_key {
+            let message = format!("{last}, and its recovery key `{}` would be lost with the server", path.display());
+            let next = "keep the key elsewhere, and delete it here: no backup can be restored without it";
+            return problem(FindingKind::BackupLocal, message, next, is_settled);
         }
         Report { summary: format!("{last} ({})", source.storage()), finding: None }
     }

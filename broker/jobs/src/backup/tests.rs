@@ -149,7 +149,7 @@ fn unfinished_setup_becomes_a_finding_within_a_working_day_and_a_failure_at_once
             .finding
             .map_or_else(String::new, |finding| finding.kind.to_string())
     };
-    let mut known = Known { files: vec![own.file(NOW_MS, 1)], is_on_own_disk: true, failure: None };
+    let mut known = Known { files: vec![own.file(NOW_MS, 1)], is_on_own_disk: true, ..Known::default() };
     assert_eq!(kind(&known, false, NOW_MS, Duration::ZERO), "");
     assert_eq!(kind(&known, false, NOW_MS, DAY / 3), "backup_no_key");
     assert_eq!(kind(&known, true, NOW_MS, Duration::ZERO), "");

@@ -3,15 +3,14 @@
 
 use std::fs::File;
 use std::io::BufRead as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use selvedge_api::revocations::{Deleted, SavedChange, SavedEvent, SavedRecord, SavedRow};
-use selvedge_cluster::restore::in_directory;
+use selvedge_cluster::restore::read_directory;
 use selvedge_domain::audit::{Change, lost};
 use selvedge_domain::command::{Disabled, Subject};
-use selvedge_domain::decide::Beyond;
-use selvedge_domain::rows::{Account, EnrolKind, User};
-use selvedge_domain::state::IndexKey;
+use selvedge_domain::decide::{Beyond, LaterPeople};
+use selvedge_domain::rows::EnrolKind;
 use selvedge_domain::{Id, State};
 use serde::Deserialize as _;
 use serde_json::Value;
@@ -21,17 +20,20 @@ use super::Error;
 /// Maximum size of a line in bytes; no event or record is longer.
 const LINE_BYTES_MAX: usize = 16 << 20;
 
-/// Adds the revocations that a path has beyond a state. Those of objects that the state does not have are left to the
-/// caller.
-pub(super) fn merge(path: &Path, state: &State, beyond: &mut Beyond) -> Result<(), Error> {
+/// Adds the revocations that some paths have beyond a state.
+pub(super) fn merge(paths: &[PathBuf], state: &State, beyond: &mut Beyond) -> Result<(), Error> {
+    let mut people = LaterPeople::default();
+    paths.iter().try_for_each(|path| read(path, state, beyond, &mut people))?;
+    people.compare(state, beyond);
+    Ok(())
+}
+
+fn read(path: &Path, state: &State, beyond: &mut Beyond, people: &mut LaterPeople) -> Result<(), Error> {
     if path.is_dir() {
-        let found = in_directory(path, state)?;
+        let found = read_directory(path, state, people)?;
         beyond.revoked.extend(found.revoked);
-        beyond.disabled.extend(found.disabled);
         beyond.barred.extend(found.barred);
         beyond.disabled_objects.extend(found.disabled_objects);
-        beyond.reset.extend(found.reset);
-        beyond.left.extend(found.left);
         beyond.end_dates.extend(found.end_dates);
         beyond.phones.extend(found.phones);
         beyond.lost.extend(found.lost);
@@ -60,7 +62,7 @@ pub(super) fn merge(path: &Path, state: &State, beyond: &mut Beyond) -> Result<(
             }
         };
         let unreadable = |error| Error::Damaged(path.to_owned(), format!("cannot read line {number}: {error}"));
-        known += usize::from(take(&object, state, beyond).map_err(unreadable)?);
+        known += usize::from(take(&object, state, beyond, people).map_err(unreadable)?);
     }
     if known == 0 {
         return Err(Error::Damaged(path.to_owned(), "no events or audit records found".to_owned()));
@@ -70,7 +72,7 @@ pub(super) fn merge(path: &Path, state: &State, beyond: &mut Beyond) -> Result<(
 
 /// Reads a line of `selvedge events --json`, or an audit record as stored or as a log receiver got it. Returns false if
 /// the line is neither.
-fn take(line: &Value, state: &State, beyond: &mut Beyond) -> serde_json::Result<bool> {
+fn take(line: &Value, state: &State, beyond: &mut Beyond, people: &mut LaterPeople) -> serde_json::Result<bool> {
     if let Ok(event) = SavedEvent::deserialize(line) {
         if event.id > state.complete_upto() {
             beyond.lost.extend(event.lost(state).into_iter().map(|text| (event.id, text)));
@@ -80,6 +82,7 @@ fn take(line: &Value, state: &State, beyond: &mut Beyond) -> serde_json::Result<
             if let Some(row) = event.row()? {
                 take_row(row, state, beyond);
             }
+            event.read_people(state, people);
         }
         return Ok(true);
     }
@@ -92,7 +95,14 @@ fn take(line: &Value, state: &State, beyond: &mut Beyond) -> serde_json::Result<
             return Err(serde::de::Error::custom(format!("`{field}` is hashed, so it may hide a revocation")));
         }
         if let Some(position) = change.position.filter(|at| change.outcome == "done" && *at > state.complete_upto()) {
-            take_change(change, state, beyond);
+            for one in selvedge_api::revocations::changes(line) {
+                people.read_change(position, &one);
+                // Many actions revoke, such as the one for everything that an administrator has created.
+                let kind = EnrolKind::named(&one.kind).filter(|_| one.new.get("revoked") == Some(&Value::Bool(true)));
+                let subject = kind.zip(one.id.parse().ok()).and_then(|(kind, id)| kind.subject(id));
+                beyond.revoked.extend(subject.filter(|_| change.action != "revoke"));
+            }
+            take_change(change, position, state, beyond, people);
             beyond.disabled_objects.extend(selvedge_api::revocations::disabled_objects(line));
             beyond.lost.extend(lost_changes(line, change, state).into_iter().map(|text| (position, text)));
         }
@@ -112,37 +122,16 @@ fn take_row(row: SavedRow, state: &State, beyond: &mut Beyond) {
                 beyond.barred.push(Disabled::Device(row.id));
             }
         }
-        SavedRow::User(user) => {
-            let revocations = user.generation.saturating_sub(user.sign_outs);
-            let is_void = state.by_id::<User>(user.id).is_some_and(|old| revocations > old.revocations());
-            if user.active && user.disabled {
-                beyond.barred.push(Disabled::User(user.id));
-            } else if user.active && state.by_id::<Account>(user.id).is_some() {
-                beyond.reset.extend(is_void.then_some(user.id));
-            } else if !user.active || is_void {
-                beyond.disabled.push(user.id);
-            }
+        // Only what was revoked can be deleted.
+        SavedRow::Deleted(Deleted { table, id }) => {
+            beyond.revoked.extend(EnrolKind::named(&table).zip(id).and_then(|(kind, id)| kind.subject(id)));
         }
-        SavedRow::Deleted(Deleted { id: None, .. }) => {}
-        SavedRow::Deleted(Deleted { table, id: Some(id) }) => match table.as_str() {
-            "user" => beyond.disabled.push(id),
-            "group" => {
-                let Some(group) = state.group_without_users(id) else { return };
-                let members = state.rows::<User>().filter(|user| user.groups.contains(&group.number));
-                beyond.left.push((id, members.map(|user| user.id()).collect()));
-            }
-            // Only what was revoked can be deleted.
-            table => beyond.revoked.extend(EnrolKind::named(table).and_then(|kind| kind.subject(id))),
-        },
-        SavedRow::Members(change) => {
-            let users = change.removed.into_iter().filter_map(|number| state.find::<User>(IndexKey::Number(number)));
-            beyond.left.push((change.group, users.map(|user| user.id()).collect()));
-        }
+        SavedRow::User(_) | SavedRow::Members(_) => {}
     }
 }
 
-fn take_change(change: &SavedChange, state: &State, beyond: &mut Beyond) {
-    beyond.left.extend(change.removed_members().map(|(group, user)| (group, vec![user])));
+/// Goes by the action, because older builds and some log receivers leave out the changes.
+fn take_change(change: &SavedChange, at: Id, state: &State, beyond: &mut Beyond, people: &mut LaterPeople) {
     beyond.end_dates.extend(change.end_dates(state));
     beyond.phones.extend(change.phone_restrictions(state));
     let by_directory = change.actor.as_ref().is_some_and(|actor| actor.starts_with("directory/"));
@@ -153,14 +142,15 @@ fn take_change(change: &SavedChange, state: &State, beyond: &mut Beyond) {
             let later = change.changed().filter(|id| *id > state.position() && which.parse::<Id>().is_err());
             beyond.revoked.extend(EnrolKind::named(kind).zip(later).and_then(|(kind, id)| kind.subject(id)));
         }
-        ("user.disable", Some(("user", which))) if !by_directory => {
-            beyond.barred.extend(which.parse::<Id>().ok().map(Disabled::User));
-        }
-        ("user.reset" | "passkey.remove", Some(("user", which))) => beyond.reset.extend(which.parse::<Id>().ok()),
+        (action, Some(("user", which))) if let Ok(user) = which.parse() => match action {
+            "user.disable" if !by_directory => people.user_disabled(at, user),
+            "user.delete" | "user.disable" => people.user_removed(at, user),
+            "user.reset" | "passkey.remove" => people.user_reset(at, user),
+            _ => {}
+        },
         ("device.disable", Some(("device", which))) => {
             beyond.barred.extend(which.parse::<Id>().ok().map(Disabled::Device));
         }
-        ("user.delete" | "user.disable", Some(("user", which))) => beyond.disabled.extend(which.parse::<Id>().ok()),
         // Not by name: its successor often has the same one.
         (action, Some((kind, _))) if action.strip_suffix(".delete") == Some(kind) => {
             let deleted = change.deleted();
@@ -196,10 +186,12 @@ fn revoke(kind: &str, which: &str, state: &State, beyond: &mut Beyond) {
 }
 
 #[cfg(test)]
+mod source_tests;
+
+#[cfg(test)]
 mod tests {
     use selvedge_domain::RowChange;
-    use selvedge_domain::rows::Group;
-    use selvedge_domain::rows::{Connector, Device, Row};
+    use selvedge_domain::rows::{Connector, Device, Group, Row, User};
     use selvedge_domain::state::Meta;
 
     use super::*;
@@ -236,7 +228,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(file.path(), lines).expect("writes");
         let mut beyond = Beyond::default();
-        merge(file.path(), &state(), &mut beyond).map(|()| beyond)
+        merge(&[file.path().to_owned()], &state(), &mut beyond).map(|()| beyond)
     }
 
     #[test]

@@ -34,6 +34,7 @@ use selvedge_domain::command::{Enrol, Subject};
 use selvedge_domain::rows::{EnrolKey, EnrolKind};
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{ActorKind, Asker, Body, Credential, Rejected, RejectedCode};
+use selvedge_proto::https::{CHECKPOINT_PATH, ShownCheckpoint};
 use selvedge_proto::identity::{AUTHORITIES_PATH, Authorities};
 use serde::Deserialize;
 
@@ -48,6 +49,7 @@ pub(super) fn routes() -> Vec<Route> {
         route("/enrol/v1", post(enrol)),
         route("/enrol/v1/site", post(site)),
         route(AUTHORITIES_PATH, post(authorities)),
+        route(CHECKPOINT_PATH, post(checkpoint)),
     ]
 }
 
@@ -56,6 +58,20 @@ async fn authorities(State(context): State<Arc<Context>>, request: Request) -> R
     // After an emergency rotation, a whole office asks at once.
     limit_login(&context, &request)?;
     context.anchors.authorities().map(Json).ok_or_else(|| Problem::not_found("the CA has no published history yet"))
+}
+
+/// Takes the checkpoint of a machine that reaches no broker. A broker has signed it, so it does not matter who shows it.
+async fn checkpoint(State(context): State<Arc<Context>>, request: Request) -> Result<StatusCode, Problem> {
+    let source = limit_login(&context, &request)?;
+    let Input(shown) =
+        <Input<ShownCheckpoint> as axum::extract::FromRequest<_>>::from_request(request, &context).await?;
+    let shown = hex::decode(shown.checkpoint).map_err(|_| Problem::invalid("`checkpoint` must be in hex"))?;
+    if let Some(edge) = context.edge.clone().filter(|_| context.cluster.state().rolled_back_ms().is_none()) {
+        // A rollback must get its audit record even if the caller disconnects.
+        let task = selvedge_proto::spawn(async move { edge.examine_checkpoint(source, &shown).await });
+        task.await.map_err(|error| Problem::internal(&error))?;
+    }
+    Ok(StatusCode::NO_CONTENT)
 }
 
 /// The settings that a new broker must share with the others. They are public anyway.

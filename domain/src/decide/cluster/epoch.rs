@@ -16,8 +16,8 @@ use crate::event::{EpochBegan, Event, MembersChanged};
 use crate::id::Id;
 use crate::permission::Permission;
 use crate::rows::{
-    AdminRole, Availability, Broker, Certificate, Client, Directory, EnrolKey, Group, Idempotency, LostIds, Portal,
-    Row as _, Token, User,
+    AdminRole, Availability, Bar, Broker, Certificate, Client, Directory, EnrolKey, Group, Idempotency, LostIds,
+    Portal, Row as _, Token, User,
 };
 use crate::state::{IndexKey, Table};
 
@@ -51,6 +51,8 @@ pub struct Beyond {
     pub disabled: Vec<Id>,
     /// Users and devices that an administrator disabled.
     pub barred: Vec<Disabled>,
+    /// Users whom the state lacks, and who were disabled or got an end date.
+    pub bars: Vec<Bar>,
     /// Groups and applications that an administrator disabled.
     pub disabled_objects: Vec<Id>,
     /// Phone access that was narrowed, or whose key was replaced.
@@ -213,6 +215,7 @@ fn apply_beyond(draft: &mut Draft, beyond: &Beyond) {
         }
         bar::set(draft, *subject, true);
     }
+    beyond.bars.iter().for_each(|later| bar::restore(draft, later));
     let mut left: BTreeMap<Id, BTreeSet<Id>> = BTreeMap::new();
     beyond.left.iter().for_each(|(group, users)| left.entry(*group).or_default().extend(users));
     let mut has_changed_list = false;

@@ -120,6 +120,25 @@ pub(crate) fn keep(draft: &mut Draft, user: &User, id: Id) {
     }
 }
 
+/// After a restore: keeps out a user whom the state lacks, and anybody in it who has their name or `externalId`.
+pub(crate) fn restore(draft: &mut Draft, bar: &Bar) {
+    let has_dates = draft.state.supports(crate::Feature::EndDates);
+    let bar = Bar { id: Some(draft.next_id()), is_only_date: bar.is_only_date && has_dates, ..bar.clone() };
+    draft.put_quiet(&bar);
+    // The ID is that of the next event, so there must be one.
+    if let Some(directory) = draft.state.by_id::<Directory>(bar.directory) {
+        draft.emit(Event::DirectoryPut(directory));
+    }
+    let named = draft.state.find::<User>(IndexKey::scoped(bar.directory, &bar.user_name));
+    for old in draft.state.sharing::<User>(&Shared::External(bar.directory, bar.external_id)).into_iter().chain(named) {
+        let mut user = old.clone();
+        inherit(draft.state, &mut user);
+        if user != old {
+            draft.emit(Event::UserPut(user));
+        }
+    }
+}
+
 /// Disables a user who comes with the name or `externalId` of one who was deleted while disabled, and passes on end dates.
 pub(crate) fn inherit(state: &State, user: &mut User) {
     let bars = state.bars_on(user);

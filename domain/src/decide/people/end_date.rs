@@ -196,7 +196,7 @@ pub(crate) fn rewind(draft: &mut Draft, from_ms: u64) {
 }
 
 /// Returns true if a policy may give access to a group's members, by the group or by the attribute `groups`.
-fn may_grant(state: &crate::State, group: &Group) -> bool {
+pub(crate) fn may_grant(state: &crate::State, group: &Group) -> bool {
     state.grants_by_attribute(group)
         || state.rows::<Policy>().filter(|policy| !policy.expired).any(|policy| {
             let effects = crate::policy::Effects::of(&policy.template);

@@ -36,17 +36,29 @@ pub(super) const BEHIND: &str = "behind";
 ///
 /// **Errors**: why the end must not be served.
 pub(super) async fn examine(edge: &Edge, from: &Attached, shown: &[u8]) -> Result<(), &'static str> {
+    examine_from(edge, from.peer.id.to_string(), from.source.to_string(), shown).await
+}
+
+impl Edge {
+    /// Like a control stream, commits a rollback that a checkpoint proves. Anybody may have sent it.
+    pub async fn examine_checkpoint(&self, source: std::net::SocketAddr, shown: &[u8]) {
+        // The sender tries again for as long as it reaches no broker.
+        let _ = examine_from(self, "anonymous".to_owned(), source.to_string(), shown).await;
+    }
+}
+
+async fn examine_from(edge: &Edge, actor: String, source: String, shown: &[u8]) -> Result<(), &'static str> {
     let Some(lost) = find_lost(&*edge.ground, shown).await? else { return Ok(()) };
     match edge.ground.propose(Body::ReportRollback(ReportRollback { signer: lost.node })).await {
         Ok(()) => {
             let target = format!("checkpoint/{}-{}", lost.epoch, lost.seq);
-            tracing::error!(shown_by = %from.peer.id, seq = lost.seq, "{}: {}", CAUSE, CURE);
+            tracing::error!(shown_by = actor, source, seq = lost.seq, "{}: {}", CAUSE, CURE);
             let change = AdminChange {
-                actor: from.peer.id.to_string(),
+                actor,
                 action: "cluster.rolled_back".to_owned(),
                 target,
                 outcome: "done".to_owned(),
-                source: from.source.to_string(),
+                source,
                 ..AdminChange::default()
             };
             edge.audit.note_change(change).await;
