@@ -22,6 +22,8 @@ const CURE_LIMIT: Duration = Duration::from_secs(600);
 const RETURN_LIMIT: Duration = Duration::from_secs(150);
 /// Time for leavers to try a cluster whose connectors have returned.
 const PROBE_TIME: Duration = Duration::from_secs(10);
+/// Changes that are older at the loss of all brokers must be restored.
+const LOSS_MAX: Duration = Duration::from_secs(60);
 /// More than cluster time may step, and less than a sign-in lasts.
 const CLOCK_AHEAD: &str = "+2h";
 
@@ -31,6 +33,7 @@ pub(crate) async fn inject(run: &Run, disaster: Disaster, lasts: Duration) -> an
         note_identities(run).await?;
         match disaster {
             Disaster::Restore { is_renewed } => restore(run, is_renewed, lasts).await,
+            Disaster::RestoreFromS3 => restore_from_s3(run, lasts).await,
             Disaster::RollBack => roll_back(run, lasts).await,
             Disaster::ClockAhead => clock_ahead(run, lasts).await,
         }
@@ -53,6 +56,29 @@ async fn restore(run: &Run, is_renewed: bool, lasts: Duration) -> anyhow::Result
     resume(run, saved, &epoch).await?;
     let renewed = if is_renewed { ", after which every connector had renewed" } else { "" };
     Ok(format!("all data was deleted, and restored from the backup at {}{renewed}", epoch.from))
+}
+
+async fn restore_from_s3(run: &Run, lasts: Duration) -> anyhow::Result<String> {
+    let lab = &run.lab;
+    let _service = lab.back_up_to_s3().await?;
+    let backed_up = position(run).await?;
+    revoke_leavers(run).await;
+    let saved = position(run).await?;
+    // Any broker may store changes up to its last moment, and the judges must know them.
+    let followers = (0..lab.disks.len()).map(|broker| watch::follow_events(run, broker, LOSS_MAX + RETURN_LIMIT));
+    let loss = async {
+        sleep(LOSS_MAX).await;
+        let lost = position(run).await?;
+        lab.kill_brokers().await.map(|()| lost)
+    };
+    let (_, lost) = tokio::try_join!(try_join_all(followers), loss)?;
+    sleep(lasts).await;
+    let epoch = lab.restore_from_s3().await?;
+    ensure!(epoch.from >= saved, "the restore reached {}, but {saved} was a minute old", epoch.from);
+    // The judges check everything that the restore claims to have.
+    resume(run, epoch.from, &epoch).await?;
+    join_all(run.directory.leavers.keys().map(|laptop| directory::restore(run, *laptop))).await;
+    Ok(format!("all data was deleted at {lost}, and restored from the backup at {backed_up} up to {}", epoch.from))
 }
 
 async fn roll_back(run: &Run, lasts: Duration) -> anyhow::Result<String> {

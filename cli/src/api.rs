@@ -37,6 +37,9 @@ const PAUSE: Duration = Duration::from_millis(500);
 const READ_HEADER: &str = "selvedge-read";
 const POSITION_HEADER: &str = "selvedge-position";
 const AGE_HEADER: &str = "selvedge-age-ms";
+/// The routes that take `at`.
+const PAST_ROUTES: [&str; 5] =
+    ["/api/v1/explain", "/api/v1/explain/talk", "/api/v1/objects", "/api/v1/reach/what", "/api/v1/reach/who"];
 const KEEPALIVE: Duration = Duration::from_secs(30);
 /// Limit on the size of a response, and on the length of one line of a stream.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
@@ -132,6 +135,24 @@ pub enum Read {
     Stale,
 }
 
+/// The option of the commands that can look at the past.
+#[derive(Clone, Debug, clap::Args)]
+pub struct AsOf {
+    /// Look at the state at this time, such as `2030-03-31T18:00:00Z`, or at the end of this day in UTC
+    #[arg(long, value_name = "TIME", value_parser = selvedge_api::past::checked)]
+    pub at: Option<String>,
+}
+
+impl AsOf {
+    /// Says that an error is about the earlier time, whose names may not be today's.
+    pub fn explain(&self, error: anyhow::Error) -> anyhow::Error {
+        match &self.at {
+            Some(at) => error.context(format!("as of {at}")),
+            None => error,
+        }
+    }
+}
+
 /// Client for the admin API of one cluster.
 #[derive(Clone)]
 pub struct Client {
@@ -144,6 +165,8 @@ pub struct Client {
     read: Option<Read>,
     seen: Seen,
     change_timeout: Duration,
+    /// The earlier time that reads ask about.
+    at: Option<String>,
 }
 
 /// Query parameters.
@@ -169,6 +192,7 @@ impl Client {
             read,
             seen: Seen::of(context.pin),
             change_timeout: CHANGE_TIMEOUT,
+            at: None,
         })
     }
 
@@ -188,6 +212,7 @@ impl Client {
             read: Some(Read::Stale),
             seen: Seen::of(pin),
             change_timeout: CHANGE_TIMEOUT,
+            at: None,
         })
     }
 
@@ -199,6 +224,11 @@ impl Client {
     /// Waits for each change as long as brokers work on it: for large changes whose response no retry can repeat.
     pub fn for_bulk_changes(self) -> Self {
         Self { change_timeout: QUESTION_TIMEOUT, ..self }
+    }
+
+    /// Reads the state at an earlier time, from the routes that have one.
+    pub fn looking_at(self, at: &AsOf) -> Self {
+        Self { at: at.at.clone(), ..self }
     }
 
     /// Returns one client for each broker that serves `web`, for data that every broker keeps to itself.
@@ -227,7 +257,10 @@ impl Client {
 
     /// Fetches a JSON document.
     pub async fn read<T: DeserializeOwned>(&self, path: &str, query: Query<'_>) -> Result<T, Error> {
-        let (name, response) = self.get(path, query, Some(READ_TIMEOUT)).await?;
+        let (name, response) = match self.at.clone().filter(|_| PAST_ROUTES.contains(&path)) {
+            Some(at) => self.get(path, &[query, &[("at", at)]].concat(), Some(QUESTION_TIMEOUT)).await?,
+            None => self.get(path, query, Some(READ_TIMEOUT)).await?,
+        };
         let bytes = whole(response).await.map_err(|why| Error::Answer(name.clone(), why))?;
         serde_json::from_slice(&bytes).map_err(|error| Error::Answer(name, error.to_string()))
     }
@@ -616,6 +649,7 @@ mod tests {
             read: None,
             seen: Seen::of([0; 32].into()),
             change_timeout: CHANGE_TIMEOUT,
+            at: None,
         };
         client.ask("/", &serde_json::json!({})).await
     }

@@ -332,6 +332,21 @@ impl Cluster {
         self.core.blocking.run(move || snapshot::save(&store, &path)).await.map_err(Error::State)
     }
 
+    /// The records of a state's history, newest first. Reading them blocks.
+    pub fn history(&self, of: &State) -> crate::HistoryRecords {
+        crate::HistoryRecords::new(self.core.store.clone(), of.history().number)
+    }
+
+    /// Writes the whole history as a stream, for a backup. Blocks.
+    pub fn export_history(&self, to: impl std::io::Write) -> std::io::Result<()> {
+        self.core.store.export_history(to).map_err(std::io::Error::other)
+    }
+
+    /// Collects what was committed after a cursor, for a backup. Blocks.
+    pub fn piece_after(&self, cursor: &crate::piece::Cursor) -> std::io::Result<crate::piece::Collected> {
+        crate::piece::collect(&self.core, cursor)
+    }
+
     /// This broker's freshness lease.
     pub fn lease(&self) -> &Arc<Lease> {
         &self.core.lease
@@ -648,6 +663,7 @@ fn spawn(
         Job::vital("state-writes", housekeeping::write_state(core.clone())),
         Job::restarting("event-retention", core.clone(), journal::keep).when(leads()),
         Job::restarting("older-events", core.clone(), journal::fetch_older),
+        Job::restarting("history", core.clone(), crate::history::keep),
         Job::restarting("peer-connections", core.clone(), reach::keep_connected),
         Job::restarting("moved-peers", core.clone(), move |core| housekeeping::find_moved(core, look_at.clone())),
         Job::restarting("snapshots", core.clone(), housekeeping::keep_log_short),

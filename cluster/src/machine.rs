@@ -146,8 +146,8 @@ impl Machine {
                 );
                 published.noticed.event(Cause::SlowApplyMs(apply_ms));
             }
-            let Changes { rows, journal, journal_marks, compact_journal_upto, .. } = changes;
-            let batch = ApplyBatch { rows, journal, journal_marks, meta: applied.meta() };
+            let Changes { rows, journal, journal_marks, compact_journal_upto, history, .. } = changes;
+            let batch = ApplyBatch { rows, journal, journal_marks, history, meta: applied.meta() };
             store.write_later(batch).map_err(io::Error::other)?;
             if let Some(upto) = compact_journal_upto {
                 journal::compact(&store, upto).map_err(io::Error::other)?;

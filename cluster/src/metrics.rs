@@ -71,6 +71,10 @@ pub const STATE_DIFFERS_TOTAL: &str = "selvedge_cluster_state_differs_total";
 pub const WATCHERS: &str = "selvedge_cluster_watchers";
 /// Watchers disconnected because they took nothing for too long.
 pub const WATCHERS_CUT_TOTAL: &str = "selvedge_cluster_watchers_cut_total";
+/// The earliest time whose state this broker can rebuild.
+pub const HISTORY_OLDEST: &str = "selvedge_cluster_history_oldest_timestamp_seconds";
+/// Size of the history on this broker.
+pub const HISTORY_BYTES: &str = "selvedge_cluster_history_bytes";
 /// Events before an installed snapshot that have yet to be fetched.
 pub const JOURNAL_MISSING_ROWS: &str = "selvedge_cluster_journal_missing_rows";
 /// Number of times that another broker's older events did not match this cluster's.
@@ -104,6 +108,12 @@ pub fn describe() {
     describe_histogram!(ENFORCE_SECONDS, Unit::Seconds, "time from publishing a state to enforcing it");
     describe_gauge!(WATCHERS, Unit::Count, "watchers of the event stream");
     describe_counter!(WATCHERS_CUT_TOTAL, "watchers of the event stream disconnected because they were too slow");
+    describe_gauge!(
+        HISTORY_OLDEST,
+        Unit::Seconds,
+        "Unix time before which this broker has no history; 0 if it has all"
+    );
+    describe_gauge!(HISTORY_BYTES, Unit::Bytes, "size of the history on this broker, before compression");
     describe_gauge!(JOURNAL_MISSING_ROWS, Unit::Count, "older events that this broker has yet to fetch from others");
     describe_counter!(JOURNAL_FETCHED_ROWS_TOTAL, "older events that this broker fetched from others");
     describe_gauge!(RESTORED_HELD, "1 while identities are quarantined after a restore");

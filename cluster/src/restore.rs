@@ -8,6 +8,7 @@
 
 mod beyond;
 mod left_out;
+mod replay;
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -23,12 +24,13 @@ use selvedge_domain::{Changes, Id, Rejected, RowChange, State, offline};
 use selvedge_proto::peer as wire;
 use selvedge_storage::engine::{open_state, segments::Segments};
 use selvedge_storage::log::{self, Log, Record};
-use selvedge_storage::state::{ApplyBatch, StateStore};
+use selvedge_storage::state::{ApplyBatch, JournalRow, StateStore, read_history};
 use selvedge_storage::{DataDir, inspect};
 use serde::Serialize;
 
 pub use beyond::{in_directory, read_directory};
 pub use left_out::LeftOut;
+pub use replay::{Following, Replayed};
 
 use crate::convert;
 use crate::raft_types::{LeaderId, LogId, Membership, StoredMembership};
@@ -101,6 +103,17 @@ pub struct Source {
     last: LogId,
     whole: bool,
     left_out: Vec<LeftOut>,
+    history: Option<History>,
+    /// The records of the entries that were replayed.
+    newer_history: Vec<JournalRow>,
+}
+
+/// Where the history of a saved state is.
+enum History {
+    /// Exported to a file.
+    File(PathBuf),
+    /// In a data directory.
+    Directory(PathBuf),
 }
 
 /// A data directory that was examined.
@@ -137,7 +150,13 @@ impl Source {
         .map_err(failed)?;
         let (state, _) = load(&meta, rows).map_err(failed)?;
         let last = meta.last_applied.as_ref().map(convert::log_id_back).ok_or(Error::NoCluster)?;
-        Self { state, last, whole: false, left_out: Vec::new() }.of_a_cluster()
+        let source = Self { state, last, whole: false, left_out: Vec::new(), history: None, newer_history: Vec::new() };
+        source.of_a_cluster()
+    }
+
+    /// Adds the history that was exported with the snapshot, if the file exists.
+    pub fn with_history(self, file: PathBuf) -> Self {
+        Self { history: file.exists().then_some(History::File(file)), ..self }
     }
 
     /// Picks the directory with the highest last entry from those left of a cluster, and applies its whole log. Blocks.
@@ -166,7 +185,7 @@ impl Source {
         };
         best.chosen = true;
         let path = best.path.clone();
-        let (state, last, membership, left_out) = replayed(&path)?;
+        let (source, membership) = replayed(&path)?;
         // The best log of any majority contains everything that a majority acknowledged.
         let voters: BTreeSet<u64> = survivors
             .iter()
@@ -182,9 +201,9 @@ impl Source {
         };
         let whole = !configs.is_empty()
             && configs.iter().all(majority)
-            && state.rolled_back_ms().is_none()
-            && left_out.first().is_none_or(nobody_applied);
-        Ok((Self { state, last, whole, left_out }.of_a_cluster()?, survivors))
+            && source.state.rolled_back_ms().is_none()
+            && source.left_out.first().is_none_or(nobody_applied);
+        Ok((Self { whole, ..source }.of_a_cluster()?, survivors))
     }
 
     fn of_a_cluster(self) -> Result<Self, Error> {
@@ -275,9 +294,8 @@ fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
-/// Returns the state of a directory with its whole log applied, the last entry, the membership at that point, and
-/// what was left out.
-fn replayed(path: &Path) -> Result<(State, LogId, Membership, Vec<LeftOut>), Error> {
+/// Returns the state of a directory with its whole log applied, and the membership at that point.
+fn replayed(path: &Path) -> Result<(Source, Membership), Error> {
     let failed = |source| Error::Directory { path: path.to_owned(), source };
     let stored = |error: selvedge_storage::Error| failed(io::Error::other(error));
     let tables = Table::ALL.map(|table| table as u8);
@@ -291,6 +309,7 @@ fn replayed(path: &Path) -> Result<(State, LogId, Membership, Vec<LeftOut>), Err
     }
     let mut result = Ok(());
     let mut left_out = Vec::new();
+    let mut newer_history = Vec::new();
     let mut apply = |record: Record| -> io::Result<()> {
         let entry = convert::record_back(record)?;
         let id = entry.log_id;
@@ -302,7 +321,7 @@ fn replayed(path: &Path) -> Result<(State, LogId, Membership, Vec<LeftOut>), Err
             machine::Unreadable::Damaged(error) => error,
         })?;
         if let Some((time_ms, commands)) = batch {
-            left_out.extend(left_out::apply(&mut state, id.index, time_ms, &commands));
+            left_out.extend(left_out::apply(&mut state, id.index, time_ms, &commands, &mut newer_history));
         }
         last = Some(id);
         Ok(())
@@ -319,7 +338,8 @@ fn replayed(path: &Path) -> Result<(State, LogId, Membership, Vec<LeftOut>), Err
     result.map_err(failed)?;
     let last = last.filter(|last| bounds.last.is_none_or(|end| end.index <= last.index));
     let last = last.ok_or_else(|| failed(convert::invalid("its log cannot be read to the end")))?;
-    Ok((state, last, membership.membership().clone(), left_out))
+    let history = Some(History::Directory(path.to_owned()));
+    Ok((Source { state, last, whole: false, left_out, history, newer_history }, membership.membership().clone()))
 }
 
 /// Loads a state, verifies its rows, and returns it with the membership stored with it.
@@ -353,7 +373,8 @@ pub struct Begun {
 /// **Durability**: durable on return; the caller then calls [`DataDir::finish`].
 /// **Errors**: [`Error::Refused`], the directory.
 pub fn begin(dir: &DataDir, source: Source, begin: &BeginEpoch, now_ms: u64) -> Result<Begun, Error> {
-    let Source { mut state, last, .. } = source;
+    let Source { mut state, last, history, mut newer_history, .. } = source;
+    let replayed_from = newer_history.first().map_or(state.history().number + 1, |row| row.seq);
     let from = state.position();
     let journal_hash = state.meta().journal_hash;
     let mut changes = Changes::default();
@@ -384,8 +405,13 @@ pub fn begin(dir: &DataDir, source: Source, begin: &BeginEpoch, now_ms: u64) -> 
     if let Ok(hash) = <[u8; 32]>::try_from(journal_hash) {
         store.mark_journal(from.seq, &hash)?;
     }
-    let Changes { journal, journal_marks, .. } = changes;
-    store.write(ApplyBatch { rows: batch, journal, journal_marks, meta: meta.encode_to_vec() }, true)?;
+    if let Some(history) = history {
+        copy_history(&history, replayed_from, &store)?;
+    }
+    let Changes { journal, journal_marks, history, .. } = changes;
+    newer_history.extend(history);
+    let meta = meta.encode_to_vec();
+    store.write(ApplyBatch { rows: batch, journal, journal_marks, history: newer_history, meta }, true)?;
     drop(store);
 
     let log = Log::open(Arc::new(Segments::open(&dir.log_path())?))?;
@@ -395,6 +421,28 @@ pub fn begin(dir: &DataDir, source: Source, begin: &BeginEpoch, now_ms: u64) -> 
     drop(log);
     set_waits(dir.path()).map_err(Error::Write)?;
     Ok(Begun { offline: offline::outstanding(&state, now_ms), from, position: state.position(), node })
+}
+
+/// Copies the records before a number.
+fn copy_history(from: &History, before: u64, to: &StateStore) -> Result<(), Error> {
+    let mut written = Ok(());
+    let mut put = |row: JournalRow| {
+        if row.seq < before {
+            written = to.write_later(ApplyBatch { history: vec![row], ..ApplyBatch::default() });
+        }
+        if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    };
+    match from {
+        History::Directory(path) => {
+            inspect::history(path, |seq, bytes| put(JournalRow { seq, bytes: bytes.to_vec() }))?
+        }
+        History::File(path) => {
+            let failed = |source| Error::Snapshot { path: path.clone(), source };
+            let mut file = io::BufReader::new(File::open(path).map_err(failed)?);
+            while read_history(&mut file).map_err(failed)?.is_some_and(|row| put(row).is_continue()) {}
+        }
+    }
+    Ok(written?)
 }
 
 /// Waits until the log has completed a request.

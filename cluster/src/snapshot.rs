@@ -219,6 +219,9 @@ pub struct SnapshotHead {
     pub tables: BTreeMap<String, u64>,
     /// Size of the file.
     pub bytes: u64,
+    /// Number of the last record of the history.
+    #[serde(skip)]
+    pub history: u64,
 }
 
 impl SnapshotHead {
@@ -247,6 +250,7 @@ impl SnapshotHead {
             rows: head.rows,
             tables: tables.collect::<io::Result<_>>()?,
             bytes: fs::metadata(path)?.len(),
+            history: domain.history.map_or(0, |head| head.number),
         })
     }
 }

@@ -10,7 +10,7 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use selvedge_api::activity::Mark;
 use selvedge_api::machines::{ConnectorList, WorkloadList};
-use selvedge_broker_audit::totals::{Counts, DIR, SLOT_MS, Store, Tally};
+use selvedge_broker_audit::totals::{self, Counts, DIR, SLOT_MS, Store, Tally};
 
 use super::geography::Region;
 use super::world::{ALLOWED, BILLING, DENIED, LEAVER, REMOTE, SUPPORT, TEMP, World};
@@ -76,7 +76,11 @@ fn week(ids: &BTreeMap<String, String>, now_ms: u64) -> anyhow::Result<Tally> {
                     counts.add(&Counts { sessions: 1, ..Counts::of_setup(took_us as u64) });
                 }
             }
-            tally.count(at_ms, [id(who)?, application, if is_denied { "" } else { id(connector)? }], &counts);
+            tally.count(
+                at_ms,
+                [id(who)?, &totals::application(application), if is_denied { "" } else { id(connector)? }],
+                &counts,
+            );
         }
     }
     let mark = |at_ms, incident, text: &str, about: &str| Mark {

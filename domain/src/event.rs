@@ -1,7 +1,8 @@
 //! Events: what a command changed. Journal rows are encoded [`Envelope`]s.
 
 use crate::id::Id;
-use crate::{rows, sha256};
+use crate::state::{IndexKey, Table};
+use crate::{Feature, State, rows, sha256};
 
 /// An event with its position, time and actor.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -236,6 +237,32 @@ pub struct MembersChanged {
     /// Numbers of users who left, sorted.
     #[prost(uint32, repeated, tag = "3")]
     pub removed: Vec<u32>,
+    /// IDs of the users in `added`, in the same order. Stored since version 5.
+    #[prost(message, repeated, tag = "4")]
+    pub added_ids: Vec<Id>,
+    /// The same for `removed`.
+    #[prost(message, repeated, tag = "5")]
+    pub removed_ids: Vec<Id>,
+}
+
+impl MembersChanged {
+    /// The event as a cluster in this state stores it.
+    pub(crate) fn event(state: &State, group: Id, added: Vec<u32>, removed: Vec<u32>) -> Event {
+        let mut change = Self { group: Some(group), added, removed, ..Self::default() };
+        if state.supports(Feature::MemberIds) {
+            change.resolve_ids(state);
+        }
+        Event::MembersChanged(change)
+    }
+
+    /// Looks up the users' IDs, unless the event has them. A user who was deleted since gets the default ID.
+    pub fn resolve_ids(&mut self, state: &State) {
+        let id = |number: &u32| state.find_id(Table::User, &IndexKey::Number(*number)).unwrap_or_default();
+        if self.added_ids.is_empty() && self.removed_ids.is_empty() {
+            self.added_ids = self.added.iter().map(id).collect();
+            self.removed_ids = self.removed.iter().map(id).collect();
+        }
+    }
 }
 
 /// Journal rows were deleted.
@@ -277,66 +304,4 @@ pub struct SecretKeyGone {
     /// Key number.
     #[prost(uint32, tag = "2")]
     pub number: u32,
-}
-
-impl Event {
-    /// The event's name, as shown to people and scripts.
-    pub fn name(&self) -> &'static str {
-        match self {
-            Self::ClusterPut(_) => "cluster.put",
-            Self::BrokerPut(_) => "broker.put",
-            Self::RegionPut(_) => "region.put",
-            Self::ZonePut(_) => "zone.put",
-            Self::ConnectorGroupPut(_) => "connector_group.put",
-            Self::SegmentGroupPut(_) => "segment_group.put",
-            Self::SegmentPut(_) => "segment.put",
-            Self::PolicyPut(_) => "policy.put",
-            Self::ReceiverPut(_) => "receiver.put",
-            Self::Deleted(_) => "deleted",
-            Self::TokenPut(_) => "token.put",
-            Self::DirectoryPut(_) => "directory.put",
-            Self::UserPut(_) => "user.put",
-            Self::GroupPut(_) => "group.put",
-            Self::MembersChanged(_) => "members.changed",
-            Self::EnrolKeyPut(_) => "enrol_key.put",
-            Self::Enrolled(_) => "enrolled",
-            Self::DevicePut(_) => "device.put",
-            Self::WorkloadPut(_) => "workload.put",
-            Self::ConnectorPut(_) => "connector.put",
-            Self::CertificatePut(_) => "certificate.put",
-            Self::AvailabilityPut(_) => "availability.put",
-            Self::ClientPut(_) => "client.put",
-            Self::JournalCompacted(_) => "journal.compacted",
-            Self::EpochBegan(_) => "epoch.began",
-            Self::TimeSet(_) => "time.set",
-            Self::SecretKeyPut(_) => "secret_key.put",
-            Self::SecretKeyGone(_) => "secret_key.gone",
-            Self::SecretPut(_) => "secret.put",
-            Self::LoginPut(_) => "login.put",
-            Self::PosturePut(_) => "posture.put",
-            Self::DeviceFactsPut(_) => "device_facts.put",
-            Self::AccessRequestPut(_) => "access_request.put",
-            Self::AddressPut(_) => "address.put",
-            Self::SitePut(_) => "site.put",
-            Self::PlacementPut(_) => "placement.put",
-            Self::GatewayPut(_) => "gateway.put",
-            Self::SoftwarePut(_) => "software.put",
-            Self::AgentPut(_) => "agent.put",
-            Self::EnforcementPut(_) => "enforcement.put",
-            Self::OrganisationPut(_) => "organisation.put",
-            Self::PortalGroupPut(_) => "portal_group.put",
-            Self::WebApplicationPut(_) => "web_application.put",
-            Self::PortalPut(_) => "portal.put",
-            Self::AccountPut(_) => "account.put",
-            Self::WebCertificatePut(_) => "web_certificate.put",
-            Self::PortalTokenPut(_) => "portal_token.put",
-            Self::JoinRulePut(_) => "join_rule.put",
-            Self::EphemeralPut(_) => "ephemeral.put",
-            Self::ChannelPut(_) => "channel.put",
-            Self::DelegationPut(_) => "delegation.put",
-            Self::CaPut(_) => "ca.put",
-            Self::UpdatePlanPut(_) => "update_plan.put",
-            Self::PhoneAccessPut(_) => "phone_access.put",
-        }
-    }
 }

@@ -23,6 +23,8 @@ macro_rules! features {
 
 features! {
     5 => {
+        /// A change of members has the users' IDs besides their numbers.
+        MemberIds,
         /// A voter can become a learner again.
         Demotion,
         /// When a directory renames a user, whoever gets the old name also gets the restrictions on it.
@@ -37,6 +39,8 @@ features! {
         AliasDenies,
         /// Policy tests follow a user who is renamed.
         TestsFollowUsers,
+        /// Changes keep the old values of rows, so that earlier states can be rebuilt.
+        History,
         /// Policies are analysed as trees, not searched as text.
         TypedConditions,
     }

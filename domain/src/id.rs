@@ -33,7 +33,8 @@ impl Id {
         key
     }
 
-    pub(crate) fn from_key(key: &[u8]) -> Option<Self> {
+    /// The ID that a row is stored under, if its key is one.
+    pub fn from_key(key: &[u8]) -> Option<Self> {
         let (epoch, seq) = key.split_first_chunk()?;
         Some(Self::new(u32::from_be_bytes(*epoch), u64::from_be_bytes(seq.try_into().ok()?)))
     }

@@ -27,12 +27,24 @@ pub enum Limit {
     KeyUses = 5,
     /// Maximum lifetime of a join token or one-time code, in milliseconds.
     KeyLifeMs = 6,
+    /// Days for which earlier states can be rebuilt.
+    HistoryDays = 7,
+    /// Size of the history on each broker, in MiB. Beyond it, the oldest records are deleted early.
+    HistoryMib = 8,
 }
 
 impl Limit {
     /// Every limit.
-    pub const ALL: [Self; 6] =
-        [Self::Policies, Self::Receivers, Self::SegmentTargets, Self::SegmentPorts, Self::KeyUses, Self::KeyLifeMs];
+    pub const ALL: [Self; 8] = [
+        Self::Policies,
+        Self::Receivers,
+        Self::SegmentTargets,
+        Self::SegmentPorts,
+        Self::KeyUses,
+        Self::KeyLifeMs,
+        Self::HistoryDays,
+        Self::HistoryMib,
+    ];
 
     /// The limit's name, as users write it.
     pub fn name(self) -> &'static str {
@@ -43,6 +55,8 @@ impl Limit {
             Self::SegmentPorts => "segment_ports",
             Self::KeyUses => "key_uses",
             Self::KeyLifeMs => "key_life_ms",
+            Self::HistoryDays => "history_days",
+            Self::HistoryMib => "history_mib",
         }
     }
 
@@ -54,6 +68,8 @@ impl Limit {
             Self::SegmentTargets => 1_000,
             Self::SegmentPorts => 100,
             Self::KeyLifeMs => 400 * 24 * 3_600_000,
+            Self::HistoryDays => 400,
+            Self::HistoryMib => 1_024,
         }
     }
 
@@ -64,6 +80,8 @@ impl Limit {
             Self::Receivers => 256,
             Self::SegmentTargets => 10_000,
             Self::SegmentPorts => 1_000,
+            Self::HistoryDays => 3_660,
+            Self::HistoryMib => 1 << 20,
             Self::KeyUses | Self::KeyLifeMs => self.default_value(),
         }
     }

@@ -41,6 +41,7 @@ pub use software::Software;
 
 /// One configuration object, tagged by `kind`.
 #[derive(Clone, PartialEq, Serialize, Deserialize, ToSchema, prost::Oneof)]
+#[expect(clippy::large_enum_variant, reason = "most objects of a large file are applications")]
 pub enum Object {
     /// A region.
     #[prost(message, tag = "1")]
@@ -107,7 +108,11 @@ impl Object {
     pub fn needs_version_5(&self) -> bool {
         match self {
             Self::Segment(it) => {
-                it.check.is_some() || it.balance || !it.weights.is_empty() || !it.offline_for.is_empty()
+                it.check.is_some()
+                    || it.balance
+                    || !it.weights.is_empty()
+                    || !it.offline_for.is_empty()
+                    || it.notify_owners
             }
             Self::PortalGroup(it) => !it.region.is_empty(),
             Self::Region(it) => !it.audit_boundary.is_empty(),
@@ -420,6 +425,10 @@ pub struct Segment {
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(string, repeated, tag = "12")]
     pub owners: Vec<String>,
+    /// Mail the owners whenever somebody gains or loses access. Needs cluster version 5.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(bool, tag = "40")]
+    pub notify_owners: bool,
     /// Marks internet destinations, which only policies with the action `egress` can allow.
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(bool, tag = "13")]

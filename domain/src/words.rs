@@ -8,6 +8,9 @@ pub use selvedge_types::span;
 pub use selvedge_types::target::{InvalidTarget, host_and_port};
 use serde_json::Value;
 
+/// Items of a long list that are named.
+const SHOWN: usize = 3;
+
 /// Formats a value for a table.
 pub fn cell(value: Option<&Value>) -> String {
     match value {
@@ -22,7 +25,6 @@ pub fn cell(value: Option<&Value>) -> String {
 
 /// Formats a list that may be long: its first few items, and how many more there are.
 pub fn some_of(items: &[String]) -> String {
-    const SHOWN: usize = 3;
     match items.len().saturating_sub(SHOWN) {
         0 => items.join(", "),
         more => format!("{} and {more} more", items[..SHOWN].join(", ")),
@@ -141,6 +143,7 @@ pub fn sentence(record: &Value, names: &Value) -> String {
         "access.requested" => {
             format!("{} requested access to {}: {}", text("/actor_name"), text("/target"), text("/reason"))
         }
+        "access.change" => access_change(record),
         "edge.strangers" => {
             format!("{} connections from {} were closed ({})", number("/count"), text("/prefix"), text("/reason"))
         }
@@ -202,6 +205,41 @@ pub fn sentence(record: &Value, names: &Value) -> String {
     }
 }
 
+fn access_change(record: &Value) -> String {
+    let text = |field: &str| record[field].as_str().unwrap_or_default();
+    if text("target_kind") == "unknown" {
+        return "access may have changed: the effects of some changes could not be recorded".to_owned();
+    }
+    let count = record["count"].as_u64().unwrap_or_default();
+    let principals = record["principals"].as_array().into_iter().flatten();
+    let names: Vec<&str> = principals.filter_map(|it| it["name"].as_str()).take(SHOWN).collect();
+    let who = match count.saturating_sub(names.len() as u64) {
+        _ if names.is_empty() => format!("{count} principals"),
+        0 => names.join(", "),
+        more => format!("{} and {more} more", names.join(", ")),
+    };
+    let verb = if text("direction") == "gain" { "gained" } else { "lost" };
+    let (verb, condition) = match text("certainty") {
+        "possible" => (format!("may have {verb}"), ""),
+        "conditional" => (verb.to_owned(), " under conditions"),
+        _ => (verb.to_owned(), ""),
+    };
+    let what = match text("target_kind") {
+        "role" => "the role",
+        "delegation" => "the team lead's role for",
+        "talk" => "the connections of policy",
+        _ => "access to",
+    };
+    let cause = match text("cause") {
+        "end_date" => "end date".to_owned(),
+        "admin" => format!("change by {}", text("actor_name")),
+        "restore" => "restore".to_owned(),
+        cause => format!("{cause} change by {}", text("actor_name")),
+    };
+    let incomplete = if record["incomplete"] == true { "; others may be affected too" } else { "" };
+    format!("{who} {verb} {what} {}{condition} ({cause}{incomplete})", text("target"))
+}
+
 fn flow(record: &Value) -> String {
     let end = |end: &Value| {
         let program = end["software"][0].as_str().or(end["program"]["path"].as_str());
@@ -256,6 +294,9 @@ mod tests {
         assert_eq!(say(&join), "repo:acme/shop (runner) joined by rule ci");
         (join["changes"], join["outcome"], join["reason"]) = (json!([]), "expired".into(), "5 s ago".into());
         assert_eq!(say(&join), "rule ci refused a token: expired (5 s ago)");
+        let gain = json!({ "kind": "access.change", "direction": "gain", "target_kind": "application", "target": "crm",
+            "certainty": "always", "count": 80, "principals": [{ "name": "ann" }], "cause": "directory", "actor_name": "okta" });
+        assert_eq!(say(&gain), "ann and 79 more gained access to crm (directory change by okta)");
         assert_eq!(say(&json!({ "kind": "novel.kind", "took_ms": 2_000 })), "novel kind (took: 2 s)");
     }
 }

@@ -93,7 +93,7 @@ def succeed():
     ann, shop = "ann@test.example", {"host": "shop.internal", "port": port}
     for route in ("/agents /audit /audit/search /audit/streams /certificate /cluster/secret-keys /connectors /directories "
                   "/events /gateways /groups /health /keys /openapi.json /portals /receivers /revisions /sessions /tokens "
-                  "/users /workloads /devices/serials /join-rules /readmissions /whoami").split():
+                  "/users /workloads /devices/serials /join-rules /readmissions /whoami /events/snapshot").split():
         call(f"GET {route}")
     for route in ("/flows", "/flows/recorded", "/usage", "/discover", "/suggest", "/policies/usage"):
         call(f"POST {route}", {"since_ms": 0})

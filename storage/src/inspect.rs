@@ -134,6 +134,12 @@ pub fn state(path: &Path, tables: &[u8]) -> Result<StateAtRest, Error> {
     })
 }
 
+/// Visits the records of the history, oldest first.
+pub fn history(path: &Path, visit: impl FnMut(u64, &[u8]) -> ControlFlow<()>) -> Result<(), Error> {
+    let engine = again(|| look_at_state(&path.join(dir::STATE_DIR)))?;
+    state::history::visit(&*engine, 0, u64::MAX, visit)
+}
+
 /// Paths of the log and of the state database.
 pub fn databases(path: &Path) -> [PathBuf; 2] {
     [path.join(dir::LOG_DIR), path.join(dir::STATE_DIR)]

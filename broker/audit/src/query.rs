@@ -165,7 +165,9 @@ impl Query {
             })
             && (self.user.is_none() || users_in(&body).any(|text| users.contains(&text.to_lowercase())))
             && (is(&self.application, &APPLICATION)
-                || self.former_names.iter().any(|name| is(&Some(name.clone()), &["/segment_name"])))
+                || application_in(&body).is_some_and(|name| {
+                    self.application.iter().chain(&self.former_names).any(|it| it.to_lowercase() == name.to_lowercase())
+                }))
             && self.short_id().map_or_else(|| is(&self.id, &ID), |short| short_id_in(&body) == Some(short))
     }
 
@@ -347,6 +349,7 @@ fn words(record: &Record) -> Vec<String> {
     let kinds = body["kind"].as_str().into_iter().chain(has_failed(&body).then_some(FAILED));
     // Indexing hashes each word, and a change names its user several times.
     let distinct: std::collections::BTreeSet<String> = texts(&body, &all)
+        .chain(application_in(&body))
         .chain(users_in(&body))
         .map(str::to_lowercase)
         .chain(kinds.map(kind_word))
@@ -372,7 +375,16 @@ fn users_in(body: &Value) -> impl Iterator<Item = &str> {
         let has_users_name = matches!(change["kind"].as_str(), Some("user" | "account" | "login" | "membership"));
         texts(change, if has_users_name { &["/user", "/name", "/old/user_name"] } else { &["/user"] })
     });
-    texts(body, &USER).chain(changed)
+    let concerned = body["principals"].as_array().into_iter().flatten().flat_map(|it| texts(it, &["/id", "/name"]));
+    // The `target` of an `access.change` is never a user.
+    let paths: &[&str] = if body["kind"] == "access.change" { &["/actor_name", "/actor"] } else { &USER };
+    texts(body, paths).chain(changed).chain(concerned)
+}
+
+/// The name of the application that a record is about.
+pub(crate) fn application_in(body: &Value) -> Option<&str> {
+    let is_target = matches!(body["target_kind"].as_str(), Some("application" | "egress"));
+    body[if is_target { "target" } else { "segment_name" }].as_str().filter(|name| !name.is_empty())
 }
 
 fn short_id_in(body: &Value) -> Option<String> {
@@ -469,5 +481,20 @@ mod tests {
         }
         let found = Query { first_parts: true, until_ms: 9, limit: 9, ..Query::default() }.run(&journal).unwrap();
         assert_eq!(Vec::from_iter(found.records.iter().map(|record| record.seq)), [2, 1]);
+    }
+
+    #[test]
+    fn a_change_of_access_is_found_by_its_users_and_its_application() {
+        let dir = tempfile::tempdir().unwrap();
+        let journal = Journal::open(dir.path(), StreamId { broker: 1, boot: 1 }, Default::default()).unwrap();
+        for kind in ["application", "role"] {
+            let body = json!({ "kind": "access.change", "target_kind": kind, "target": "admin",
+                "principals": [{ "id": "user/1-2", "name": "Ann" }] });
+            journal.append(1, body.to_string().as_bytes()).unwrap().wait().unwrap();
+        }
+        let count = |query: Query| Query { until_ms: 9, limit: 9, ..query }.run(&journal).unwrap().records.len();
+        let by_user = |user: &str| count(Query { user: Some(user.to_owned()), ..Query::default() });
+        assert_eq!(["ann", "user/1-2", "admin"].map(by_user), [2, 2, 0]);
+        assert_eq!(count(Query { application: Some("Admin".to_owned()), ..Query::default() }), 1);
     }
 }

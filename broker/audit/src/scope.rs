@@ -56,11 +56,15 @@ impl RecordFilter {
     /// The part of a record that the lead may read, if any.
     pub fn visible(&self, record: Value) -> Option<Value> {
         let is_visible = match record["kind"].as_str()? {
-            "session.open" | "session.move" | "session.traffic" | "session.close" | "session.lost"
-            | "session.denied" => {
+            "session.open" | "session.move" | "session.traffic" | "session.close" | "session.lost" => {
                 self.has_id(&record["segment"]) || (self.was_in_group(&record) && self.is_allotted(&record["host"]))
             }
+            "session.denied" => self.was_in_group(&record) && self.is_allotted(&record["host"]),
             "availability.change" => record["object"] == "application" && self.has_id(&record["object_id"]),
+            "access.change" => {
+                matches!(record["target_kind"].as_str(), Some("application" | "delegation"))
+                    && self.has_id(&record["target_id"])
+            }
             "admin.change" => return self.visible_change(record),
             _ => false,
         };
@@ -75,7 +79,7 @@ impl RecordFilter {
         id.as_str().and_then(|id| id.parse::<Id>().ok()).is_some_and(|id| !self.existing.contains(&id))
     }
 
-    /// Denials name no application ID, and deleted applications are no longer in the state.
+    /// Older denials name no application ID, and deleted applications are no longer in the state.
     fn was_in_group(&self, record: &Value) -> bool {
         record["segment_group"].as_str().is_some_and(|group| {
             self.groups.contains(group)
@@ -114,5 +118,23 @@ impl RecordFilter {
             record["reason"] = "".into();
         }
         (!keys.is_empty()).then_some(record)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_lead_sees_changes_of_access_by_the_id_of_their_target() {
+        let mut filter = RecordFilter::new(&State::default(), &Scope { delegations: Vec::new() }, String::new());
+        filter.ids.insert("1-5".to_owned());
+        let is_visible = |(kind, id)| {
+            filter.visible(json!({ "kind": "access.change", "target_kind": kind, "target_id": id })).is_some()
+        };
+        let targets = [("application", Some("1-5")), ("application", Some("1-6")), ("role", None)];
+        assert_eq!(targets.map(is_visible), [true, false, false]);
     }
 }

@@ -4,7 +4,7 @@ use askama::Template;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use selvedge_api::config::ObjectList;
-use selvedge_api::review::{Review, ReviewSubject, time};
+use selvedge_api::review::{PastReview, Review, ReviewSubject, time};
 use selvedge_broker_web::api::review;
 use selvedge_broker_web::ask::Refused;
 use serde::Deserialize;
@@ -24,6 +24,10 @@ pub(super) struct Asked {
     application: String,
     #[serde(default)]
     user: String,
+    #[serde(default)]
+    since: String,
+    #[serde(default)]
+    until: String,
     download: Option<Format>,
 }
 
@@ -47,7 +51,11 @@ struct Page {
 
 impl Page {
     fn download(&self, format: &str) -> String {
-        link(PATH, &[("application", &self.asked.application), ("user", &self.asked.user), ("download", format)])
+        let Asked { application, user, since, until, .. } = &self.asked;
+        link(
+            PATH,
+            &[("application", application), ("user", user), ("since", since), ("until", until), ("download", format)],
+        )
     }
 }
 
@@ -59,8 +67,12 @@ pub(super) async fn page(visitor: Visitor, Query(asked): Query<Asked>) -> Result
         ("", name) => (Some(ReviewSubject::User(name.to_owned())), format!("--user {}", quoted(name))),
         (name, _) => (Some(ReviewSubject::Application(name.to_owned())), format!("--app {}", quoted(name))),
     };
+    let [since, until] = [&asked.since, &asked.until].map(|it| Some(it.trim().to_owned()).filter(|it| !it.is_empty()));
+    let flags = [("--since", &since), (if since.is_some() { "--until" } else { "--at" }, &until)];
+    let when =
+        String::from_iter(flags.into_iter().filter_map(|(flag, it)| Some(format!(" {flag} {}", quoted(it.as_ref()?)))));
     let mut page = Page {
-        frame: Frame::new(&visitor, PATH, "Access review", format!("selvedge audit review {option}")),
+        frame: Frame::new(&visitor, PATH, "Access review", format!("selvedge audit review {option}{when}")),
         applications: segments.objects.iter().map(|object| object.key().name).collect(),
         problem: String::new(),
         review: None,
@@ -68,7 +80,7 @@ pub(super) async fn page(visitor: Visitor, Query(asked): Query<Asked>) -> Result
         asked,
     };
     if let Some(subject) = subject {
-        match (review::of(&visitor.ask, subject).await, page.asked.download) {
+        match (review::of_past(&visitor.ask, PastReview { subject, until, since }).await, page.asked.download) {
             (Ok(review), Some(format)) => return file(&visitor, review, format).await.map_err(Refused::page),
             (Ok(review), None) => {
                 page.frame = Frame { title: review.finding(), ..page.frame }.without(review.missing.clone());

@@ -284,5 +284,14 @@ fn differences(change: &Change, names: &Value) -> (String, Vec<(String, String)>
             sides.into_iter().flatten().map(|value| words::field(name, &words::with_names(value, names))).collect();
         (sentence(&words::label(name)), values.join(" → "))
     });
-    (format!("{} {} {}", sentence(&words::label(&change.kind)), change.name, change.change), fields.collect())
+    let mut fields = Vec::from_iter(fields);
+    for (side, listed) in [("added", &change.added), ("removed", &change.removed)] {
+        for (name, elements) in listed {
+            let elements = words::with_names(&elements.clone().into(), names);
+            fields.push((format!("{} {side}", sentence(&words::label(name))), words::field(name, &elements)));
+        }
+    }
+    fields.extend(change.omitted.map(|count| ("Not recorded".to_owned(), format!("{count} more elements"))));
+    let verb = if change.continued { "(continued)" } else { &change.change };
+    (format!("{} {} {verb}", sentence(&words::label(&change.kind)), change.name), fields)
 }

@@ -40,6 +40,9 @@ pub(super) struct Asked {
     /// Instead of both: ID of a denial or session.
     #[serde(default)]
     id: String,
+    /// An earlier day or time.
+    #[serde(default)]
+    at: String,
 }
 
 #[derive(Template)]
@@ -124,7 +127,17 @@ pub(super) async fn page(
     let who = why.principal.split_once(' ').map_or(why.principal.as_str(), |(_, name)| name);
     // Brokers of earlier releases send no steps.
     let steps = if answer.steps.is_empty() { of_verdict(&why) } else { answer.steps };
-    frame.title = format!("{who} {} {}:{}", conclusion(&steps), why.host, why.port);
+    let at = asked.at.trim();
+    frame.title = if at.is_empty() {
+        format!("{who} {} {}:{}", conclusion(&steps), why.host, why.port)
+    } else {
+        format!(
+            "As of {at}, {who} was {} {}:{}",
+            if why.allowed { "allowed to reach" } else { "denied" },
+            why.host,
+            why.port
+        )
+    };
     let recorded = match answer.recorded.as_ref().and_then(AuditLine::typed) {
         Some(Record::SessionDenied(record)) => format!("Denied at the time: {}.", record.reason.replace('_', " ")),
         Some(_) => "Allowed at the time.".to_owned(),
@@ -138,10 +151,10 @@ pub(super) async fn page(
         steps: steps.iter().map(Step::of).collect(),
         recorded,
         records: lines(&visitor, &query, context.cluster.now_ms(), RECORDS_SHOWN).await.unwrap_or_default().lines,
-        policy: (why.reason == Reason::NoPermit && may_grant).then(|| draft(&why, who)).flatten(),
+        policy: (why.reason == Reason::NoPermit && may_grant && at.is_empty()).then(|| draft(&why, who)).flatten(),
         who: link("/console/find", &[("q", who)]),
         application: matched(&why).map(|segment| link("/console/applications", &[("name", &segment.name)])),
-        change: why.change.map(|change| sentence(&change)),
+        change: why.change.filter(|_| at.is_empty()).map(|change| sentence(&change)),
     };
     show(StatusCode::OK, &Page { frame, asked, problem: String::new(), latest: Vec::new(), found: Some(found) })
 }
@@ -174,27 +187,34 @@ struct Question {
 impl Question {
     /// Returns `None` for an incomplete form, and a message for an invalid target.
     async fn of(visitor: &Visitor, asked: &Asked) -> Result<Option<Self>, String> {
-        let (user, id) = (asked.user.trim(), asked.id.trim());
+        let (user, id, at) = (asked.user.trim(), asked.id.trim(), asked.at.trim());
+        let when = if at.is_empty() { String::new() } else { format!(" --at {}", quoted(at)) };
         if !id.is_empty() {
-            let (path, command) =
-                (link("/api/v1/explain", &[("denial", id)]), format!("selvedge explain --id {}", quoted(id)));
+            let (path, command) = (
+                link("/api/v1/explain", &[("denial", id), ("at", at)]),
+                format!("selvedge explain --id {}{when}", quoted(id)),
+            );
             return Ok(Some(Self { path, for_workload: None, command }));
         }
         if user.is_empty() || asked.to.trim().is_empty() {
             return Ok(None);
         }
-        let (host, port, transport) = endpoint(visitor, asked.to.trim()).await?;
-        let parameters = [("host", host.as_str()), ("port", &port), ("transport", transport)];
+        let (host, port, transport) = endpoint(visitor, asked.to.trim(), at).await?;
+        let parameters = [("host", host.as_str()), ("port", &port), ("transport", transport), ("at", at)];
         let path = |kind| link("/api/v1/explain", &[&[(kind, user)], &parameters[..]].concat());
         let udp = if transport == "udp" { " --transport udp" } else { "" };
-        let command =
-            format!("selvedge explain --user {} --host {} --port {}{udp}", quoted(user), quoted(&host), quoted(&port));
+        let command = format!(
+            "selvedge explain --user {} --host {} --port {}{udp}{when}",
+            quoted(user),
+            quoted(&host),
+            quoted(&port)
+        );
         Ok(Some(Self { path: path("user"), for_workload: Some(path("workload")), command }))
     }
 }
 
 /// Resolves a URL, `host:port`, or the name or a host of a segment to a host, port and transport.
-async fn endpoint(visitor: &Visitor, typed: &str) -> Result<(String, String, &'static str), String> {
+async fn endpoint(visitor: &Visitor, typed: &str, at: &str) -> Result<(String, String, &'static str), String> {
     let host = match Target::parse(typed) {
         Ok(Target { host, port: Some(port), is_udp }) => {
             return Ok((host, port.to_string(), if is_udp { "udp" } else { "tcp" }));
@@ -203,7 +223,7 @@ async fn endpoint(visitor: &Visitor, typed: &str) -> Result<(String, String, &'s
         Err(error) if typed.contains(':') => return Err(sentence(&error.to_string())),
         Err(_) => typed.to_owned(),
     };
-    let answer = visitor.ask.own::<ObjectList>("/api/v1/objects?kind=Segment").await;
+    let answer = visitor.ask.own::<ObjectList>(&link("/api/v1/objects", &[("kind", "Segment"), ("at", at)])).await;
     let segments = segments_in(answer.map_err(|refused| sentence(&refused.why))?);
     if let Some(segment) = segments.iter().find(|segment| segment.name.eq_ignore_ascii_case(typed)) {
         return Ok(sample(segment));

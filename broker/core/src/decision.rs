@@ -102,10 +102,15 @@ impl Decider {
     /// Decides a request against a state. The default is deny.
     pub fn decide(&self, state: &State, principal: Principal, endpoint: &Endpoint, context: &Context) -> Verdict {
         let indexes = self.indexes(state);
-        self.verdicts.get(state, &indexes, (principal, endpoint, context), || {
+        let decide = || {
             let request = Request { principal, endpoint: endpoint.clone(), context: context.clone() };
             policy::decide(state, &indexes.segments, &indexes.policies, &request)
-        })
+        };
+        // Verdicts about the past must not reach the cache that sessions use.
+        if state.past_ms().is_some() {
+            return decide();
+        }
+        self.verdicts.get(state, &indexes, (principal, endpoint, context), decide)
     }
 
     /// Explains why [`Decider::decide`] decides as it does.

@@ -2,6 +2,7 @@
 //!
 //! The admin API starts and inspects this work, but belongs to `selvedge_broker_web`.
 
+pub mod access_records;
 pub mod alerts;
 pub mod backup;
 pub mod ca;

@@ -98,6 +98,8 @@ fn table(
     let state = (context.identity.clone(), stop.clone());
     let sign_ins = Job::restarting("sign-in-revalidation", state, move |(it, stop)| login::recheck(it, interval, stop));
     let rollout_backup = Job::restarting("rollout-backup", jobs(), updates::back_up_on_request);
+    let changes = Job::restarting("backup-changes", jobs(), move |jobs| backup::store_changes(jobs, is_test));
+    let access = Job::restarting("access-records", jobs(), web::record_access_changes);
     let state = (jobs(), context.exporter.clone());
     let outages = Job::restarting("outage-records", state, |(jobs, exporter)| alerts::record_outages(jobs, exporter));
 
@@ -137,10 +139,12 @@ fn table(
             &[Leader, Version(Feature::AvailabilityRecords)],
             Job::restarting("availability-records", jobs(), alerts::record_availability),
         ),
+        (&[Leader, Version(Feature::History)], access.on(background::handle())),
         (&[WEB], sign_ins.ending_itself()),
         (&[WEB], Job::restarting("client-packages", context.clone(), Context::announce_packages)),
         (&[WEB], Job::restarting("release-mirror", jobs(), web::mirror_releases)),
         (&[WEB, Issuer, Lease], Job::restarting("backups", jobs(), backup::schedule).overdue_after(BULK_ROUND_MAX)),
+        (&[WEB, Issuer], changes.on(background::handle())),
         (&[WEB, Issuer, Lease], rollout_backup.overdue_after(BULK_ROUND_MAX)),
     ]
 }

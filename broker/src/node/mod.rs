@@ -168,6 +168,7 @@ pub struct Broker {
     edge: Arc<Edge>,
     /// `None` without the `web` role.
     web: Option<web::Web>,
+    context: Arc<web::Context>,
     reload: Arc<Reload>,
     /// The owner's token, and where it is stored until it has been shown.
     unseen: Option<(String, Home, Valid)>,
@@ -428,8 +429,9 @@ impl Broker {
         jobs::start(&runner, &context, routing, &config, &home.roles, &stop);
         let reload =
             Arc::new(Reload::new(sources, set_log, loaded.shown, edge.clone(), log.clone(), certificates.clone()));
-        let serve =
-            |certificates| web::Web::serve(context, selvedge_broker_console::console(), listeners.web, certificates);
+        let serve = |certificates| {
+            web::Web::serve(context.clone(), selvedge_broker_console::console(), listeners.web, certificates)
+        };
         let web = certificates.map(serve);
         let ops = Ops::new(cluster.clone(), log.clone(), metrics, reload.clone());
         runner.start(Job::restarting("metrics", ops.clone(), Ops::keep_metrics));
@@ -447,7 +449,18 @@ impl Broker {
         end_with_this.disarm();
         let drain_on_stop = Duration::from_secs(config.drain_on_stop_s.into());
         let unseen = owner_token.map(|token| (token, home, config));
-        Ok(Self { cluster, edge, web, reload, unseen, runner, drain_on_stop, _edge_tls: edge_tls, _raft: raft_end })
+        Ok(Self {
+            cluster,
+            edge,
+            web,
+            context,
+            reload,
+            unseen,
+            runner,
+            drain_on_stop,
+            _edge_tls: edge_tls,
+            _raft: raft_end,
+        })
     }
 
     /// Shows the first owner's token, if this broker created the cluster and the token has not been shown yet. It is
@@ -507,6 +520,7 @@ impl Broker {
             if let Some(web) = &self.web {
                 web.stop().await;
             }
+            web::backup::store_last_changes(&self.context.jobs).await;
             self.cluster.shutdown().await;
             self.runner.shut_down().await;
         };

@@ -9,10 +9,11 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
-use selvedge_cluster::restore::{Begun, LeftOut, Source, Survivor, begin};
+use selvedge_cluster::restore::{Begun, LeftOut, Replayed, Source, Survivor, begin};
 use selvedge_domain::State;
 use selvedge_domain::command::PutBroker;
 use selvedge_domain::decide::{BeginEpoch, Beyond};
+use selvedge_domain::evidence::Evidence;
 use selvedge_domain::rows::{BrokerRole, Ca, KeyShare, SecretKey};
 use selvedge_proto::cause::describe;
 use selvedge_proto::tls::{self, Identity};
@@ -26,7 +27,10 @@ use crate::audit::{AdminChange, Record, clipped, totals};
 use crate::config::{SealConfig, Valid};
 use crate::issuer::{Issuer, Seal};
 use crate::secrets::SealingKey;
-use crate::web::backup::{PublicKey, SNAPSHOT, TOTALS, Unpacked};
+use crate::web::backup::{HISTORY, PublicKey, SNAPSHOT, TOTALS, Unpacked};
+
+/// In the new data directory: the later changes that were not replayed, one to a line.
+const CHANGES_TO_REPEAT: &str = "changes-to-repeat.txt";
 
 /// What a new epoch begins from.
 #[derive(Clone, Debug)]
@@ -70,6 +74,10 @@ pub struct Restored {
     pub beyond: Beyond,
     /// Commands in the survivors' log that were not applied, because they panic.
     pub left_out: Vec<LeftOut>,
+    /// Cluster time of the state that the epoch began from, in milliseconds.
+    pub time_ms: u64,
+    /// The backups and pieces that are missing, damaged or foreign, in words.
+    pub problems: Vec<String>,
 }
 
 /// Creates the data directory of the next epoch, with this machine's broker as its only voter.
@@ -77,8 +85,14 @@ pub struct Restored {
 /// **Durability**: on disk when it returns. If it is interrupted, the next attempt starts over.
 /// **Errors**: input that cannot be used, and then nothing was written.
 pub fn restore(config: &Valid, options: &Options) -> Result<Restored, Error> {
+    let mut replayed = Replayed::default();
     let (source, survivors) = match &options.from {
-        From::Backup(backup) => (Source::snapshot(&backup.dir.join(SNAPSHOT))?, Vec::new()),
+        From::Backup(backup) => {
+            let mut source = Source::snapshot(&backup.dir.join(SNAPSHOT))?.with_history(backup.dir.join(HISTORY));
+            replayed = source.replay(&backup.following);
+            replayed.problems.splice(..0, backup.problems.iter().cloned());
+            (source, Vec::new())
+        }
         From::Snapshot(path) => (Source::snapshot(path)?, Vec::new()),
         From::Survivors(paths) => Source::survivors(paths)?,
         From::RolledBack(path) => Source::survivors(std::slice::from_ref(path))?,
@@ -89,9 +103,21 @@ pub fn restore(config: &Valid, options: &Options) -> Result<Restored, Error> {
     if anchors.cluster_id() != cluster_id {
         return Err(Error::OtherIssuer(hex::encode(anchors.cluster_id()), hex::encode(cluster_id)));
     }
-    let mut beyond = Beyond { rolled_back: matches!(options.from, From::RolledBack(_)), ..Beyond::default() };
     let rolled_back = matches!(options.from, From::RolledBack(_)).then(|| source.state().assuming_rollback());
-    revocations::merge(&options.revocations, rolled_back.as_ref().unwrap_or(source.state()), &mut beyond)?;
+    let saved = rolled_back.as_ref().unwrap_or(source.state());
+    let mut evidence = Evidence::default();
+    replayed.testify(saved, &mut evidence);
+    if let From::Backup(Unpacked { newest: Some(newest), .. }) = &options.from {
+        let mut later = Source::snapshot(&newest.dir.join(SNAPSHOT))?;
+        let rest = later.replay(&newest.following);
+        evidence.read_state(saved, later.state());
+        rest.testify(saved, &mut evidence);
+        replayed.problems.extend(rest.problems);
+    }
+    let mut seen = std::collections::BTreeSet::new();
+    replayed.problems.retain(|problem| seen.insert(problem.clone()));
+    options.revocations.iter().try_for_each(|path| revocations::read(path, saved, &mut evidence))?;
+    let beyond = Beyond { rolled_back: rolled_back.is_some(), ..evidence.compare(saved) };
     let holds = rolled_back.is_some() || !source.is_whole();
     let now_ms = (tls::system_time())();
     let owner_token = zeroize::Zeroizing::new(new_owner_token());
@@ -112,6 +138,7 @@ pub fn restore(config: &Valid, options: &Options) -> Result<Restored, Error> {
         sealing_key: sealing_key.as_ref().map_or_else(Vec::new, |own| own.public().to_vec()),
     };
     let left_out = source.left_out().to_vec();
+    let time_ms = source.state().time_ms();
     let begun = begin(&dir, source, &command, now_ms)?;
     let key = random_bytes();
     let issuer = Issuer::from_sealed(&issuer.seal_for(&key)?, &key, &config.issuer_dir(), &config.issuer_seal())?;
@@ -136,6 +163,13 @@ pub fn restore(config: &Valid, options: &Options) -> Result<Restored, Error> {
         key.store(&config.node_dir()).map_err(|source| Error::file(&config.node_dir(), source))?;
     }
     record(&dir, options, &begun, &left_out, now_ms)?;
+    if !beyond.lost.is_empty() {
+        let path = dir.path().join(CHANGES_TO_REPEAT);
+        let text = String::from_iter(
+            beyond.lost.iter().map(|(_, text)| format!("{}\n", selvedge_domain::printable::line(text))),
+        );
+        selvedge_proto::private_file::replace(&path, text.as_bytes()).map_err(|source| Error::file(&path, source))?;
+    }
     Home::of_the_only_broker(anchors.clone()).store(config)?;
     dir.finish()?;
     Ok(Restored {
@@ -147,6 +181,8 @@ pub fn restore(config: &Valid, options: &Options) -> Result<Restored, Error> {
         survivors,
         beyond,
         left_out,
+        time_ms,
+        problems: replayed.problems,
     })
 }
 

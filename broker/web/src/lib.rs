@@ -32,6 +32,7 @@ use selvedge_broker_scim::ScimContext;
 use selvedge_cluster::Cluster;
 use selvedge_proto::identity::Anchors;
 use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
 
 pub use ask::{AdminService, Hook};
 pub use selvedge_broker_context::Problem;
@@ -41,6 +42,7 @@ pub use selvedge_broker_context::limit::{CALLERS_MAX, REQUESTS_PER_CALLER_MAX};
 pub use selvedge_broker_context::read::READ_WAIT;
 pub use selvedge_broker_context::route::{BODY_TIMEOUT, REQUESTS_MAX, Source};
 pub use selvedge_broker_identity::{login, oidc, saml};
+pub use selvedge_broker_jobs::access_records::record_access_changes;
 pub use selvedge_broker_jobs::certificate::{Certificates, Error as CertificateError, Files};
 pub use selvedge_broker_jobs::overload::record_overload;
 pub use selvedge_broker_jobs::releases::mirror::mirror_releases;
@@ -77,6 +79,8 @@ pub struct Context {
     /// Pages of the console that are kept up to date.
     pub viewers: Arc<Semaphore>,
     followers: Arc<Semaphore>,
+    /// Cancelled when the listener stops.
+    stopping: CancellationToken,
     exports: Arc<Semaphore>,
     imports: api::people::import_progress::Imports,
     downloads: download::Slots,
@@ -159,6 +163,7 @@ impl Context {
             built_in_portal: parking_lot::Mutex::default(),
             viewers: Arc::new(Semaphore::new(VIEWERS_MAX)),
             followers: Arc::new(Semaphore::new(FOLLOWERS_MAX)),
+            stopping: CancellationToken::new(),
             exports: Arc::new(Semaphore::new(overload::EXPORTS_MAX)),
             imports: Default::default(),
             downloads: download::Slots::default(),

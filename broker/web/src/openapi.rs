@@ -1,11 +1,14 @@
 //! The OpenAPI document, generated from the handlers.
 
 use axum::http::StatusCode;
+use selvedge_api::events::{Bookmark, EventLine, SnapshotLine};
+use selvedge_api::problem::{Resume, StreamEnd};
 use selvedge_broker_context::read::mode_name;
 use selvedge_cluster::Mode;
+use selvedge_domain::audit::json::{EventType, event_types};
 use utoipa::openapi::header::HeaderBuilder;
 use utoipa::openapi::path::{Operation, ParameterBuilder, ParameterIn};
-use utoipa::openapi::schema::{Object, ObjectBuilder, Type};
+use utoipa::openapi::schema::{AllOfBuilder, Object, ObjectBuilder, OneOfBuilder, Schema, Type};
 use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityScheme};
 use utoipa::openapi::{
     ComponentsBuilder, ContentBuilder, InfoBuilder, OpenApi, OpenApiBuilder, Paths, Ref, RefOr, Required,
@@ -21,6 +24,13 @@ pub fn document() -> OpenApi {
         "token",
         SecurityScheme::Http(HttpBuilder::new().scheme(HttpAuthScheme::Bearer).bearer_format("svt_...").build()),
     );
+    components = components
+        .schemas_from_iter(event_schemas())
+        .schema_from::<EventLine>()
+        .schema_from::<SnapshotLine>()
+        .schema_from::<Bookmark>()
+        .schema_from::<StreamEnd>()
+        .schema_from::<Resume>();
     for mut described in api::routes() {
         components = components.schemas_from_iter(described.schemas);
         if let Some(mode) = described.route.read {
@@ -37,6 +47,29 @@ pub fn document() -> OpenApi {
         .components(Some(components.build()))
         .security(Some([SecurityRequirement::new("token", Vec::<String>::new())]))
         .build()
+}
+
+/// `Event`, which is one of `UserPutEvent` and so on, their rows such as `UserPutRow`, and what those refer to.
+pub fn event_schemas() -> Vec<(String, RefOr<Schema>)> {
+    let mut all = Vec::new();
+    let mut any = OneOfBuilder::new().description(Some("An event of any type. Later versions may add types."));
+    for EventType { name, type_name, mut row, object, schemas } in event_types() {
+        // `allOf` cannot extend a configuration object, which refuses unknown fields.
+        if let (RefOr::T(Schema::Object(row)), Some((_, RefOr::T(Schema::Object(object))))) = (&mut row, object) {
+            row.properties.extend(object.properties);
+            row.required.extend(object.required);
+        }
+        let (event_name, row_name) = (format!("{type_name}Event"), format!("{type_name}Row"));
+        let own = ObjectBuilder::new()
+            .property("event", ObjectBuilder::new().schema_type(Type::String).enum_values(Some([name])))
+            .property("row", Ref::from_schema_name(&row_name));
+        let event = AllOfBuilder::new().item(Ref::from_schema_name("EventLine")).item(own);
+        any = any.item(Ref::from_schema_name(&event_name));
+        all.extend([(event_name, Schema::AllOf(event.build()).into()), (row_name, row)]);
+        all.extend(schemas);
+    }
+    all.push(("Event".to_owned(), Schema::OneOf(any.build()).into()));
+    all
 }
 
 /// Completes the responses: each needs a description, errors have their own media type, and an operation may return

@@ -5,6 +5,7 @@ mod clock;
 mod descriptor_store;
 mod disk;
 mod network;
+pub(crate) mod object_store;
 mod openssh;
 mod provision;
 mod recovery;

@@ -124,7 +124,7 @@ impl Lab {
         Ok(serde_json::from_value(output[format!("{kind}s")].clone())?)
     }
 
-    async fn begin_epoch(&self, command: &[&str]) -> anyhow::Result<Epoch> {
+    pub(super) async fn begin_epoch(&self, command: &[&str]) -> anyhow::Result<Epoch> {
         let config = self.path(0, "broker.toml");
         let mut arguments = vec!["cluster"];
         arguments.extend_from_slice(command);

@@ -146,15 +146,32 @@ pub(crate) async fn receiver(run: &Run) -> anyhow::Result<()> {
 
 /// Adds a broker's events to the history.
 pub(crate) async fn events(run: &Run, broker: usize) -> anyhow::Result<()> {
+    let request = run.directory.owner.request(Method::GET, run.lab.web(broker), "/api/v1/events");
+    let text =
+        request.timeout(HEALTH_TIMEOUT).send().await?.error_for_status()?.text().await.context("cannot read events")?;
+    note_events(run, broker, &text);
+    Ok(())
+}
+
+/// Adds a broker's events to the history until the broker dies, which must happen within `limit`.
+pub(crate) async fn follow_events(run: &Run, broker: usize, limit: Duration) -> anyhow::Result<()> {
+    let request = run.directory.owner.request(Method::GET, run.lab.web(broker), "/api/v1/events?follow=true");
+    let mut answer = request.timeout(limit).send().await?.error_for_status()?;
+    let mut received = Vec::new();
+    while let Ok(Some(chunk)) = answer.chunk().await {
+        received.extend(chunk);
+    }
+    note_events(run, broker, &String::from_utf8_lossy(&received));
+    Ok(())
+}
+
+fn note_events(run: &Run, broker: usize, text: &str) {
     #[derive(Deserialize)]
     struct Line {
         id: Id,
         event: String,
         row: serde_json::Value,
     }
-    let request = run.directory.owner.request(Method::GET, run.lab.web(broker), "/api/v1/events");
-    let text =
-        request.timeout(HEALTH_TIMEOUT).send().await?.error_for_status()?.text().await.context("cannot read events")?;
     for Line { id, event, row } in text.lines().filter_map(|line| serde_json::from_str(line).ok()) {
         let key = row["user_name"].as_str().and_then(|name| name.strip_prefix("key-")?.parse().ok());
         let written = key.zip(row["display_name"].as_str().filter(|value| !value.is_empty()).map(str::to_owned));
@@ -164,7 +181,6 @@ pub(crate) async fn events(run: &Run, broker: usize) -> anyhow::Result<()> {
         );
         run.observed.lock().history.saw(broker as u64 + 1, id, Seen { content, written, token: None });
     }
-    Ok(())
 }
 
 pub(crate) async fn panics(run: &Run) {

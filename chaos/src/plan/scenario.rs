@@ -134,6 +134,7 @@ pub(crate) enum Disaster {
         /// Connectors renew their certificates after the backup.
         is_renewed: bool,
     },
+    RestoreFromS3,
     RollBack,
     ClockAhead,
 }
@@ -171,6 +172,7 @@ impl Action {
             Self::DegradeApp(_) => "degrade_app",
             Self::Apply(_) => "apply",
             Self::Disaster(Disaster::Restore { .. }) => "restore",
+            Self::Disaster(Disaster::RestoreFromS3) => "restore_from_s3",
             Self::Disaster(Disaster::RollBack) => "roll_back",
             Self::Disaster(Disaster::ClockAhead) => "clock_ahead",
             Self::RotateCa => "rotate_ca",
@@ -227,6 +229,11 @@ impl Scenario {
     pub fn missing_program(&self) -> Option<&'static str> {
         if self.ssh && crate::lab::OpenSsh::find().is_none() {
             return Some("OpenSSH: install `ssh`, `ssh-keygen` and `sshd`, or set `SSHD` to the server's path");
+        }
+        let needs_s3 =
+            self.faults.iter().any(|fault| matches!(fault.action, Action::Disaster(Disaster::RestoreFromS3)));
+        if needs_s3 && crate::lab::object_store::find().is_none() {
+            return Some("SeaweedFS: install `weed`, or set `WEED` to its path");
         }
         let shifts_clocks = self.faults.iter().any(|fault| {
             matches!(fault.action, Action::Disaster(Disaster::ClockAhead | Disaster::Restore { is_renewed: true }))
@@ -321,6 +328,7 @@ struct Written {
     freeze_app: Option<Target>,
     degrade_app: Option<Target>,
     restore: Option<Target>,
+    restore_from_s3: Option<Target>,
     roll_back: Option<Target>,
     clock_ahead: Option<Target>,
     rotate_ca: Option<Target>,
@@ -416,6 +424,7 @@ impl TryFrom<Written> for Fault {
             (Action::DegradeApp(it.mtu.unwrap_or(0)), it.degrade_app),
             (Action::RotateCa, it.rotate_ca),
             (Action::Disaster(Disaster::Restore { is_renewed: it.renewed == Some(true) }), it.restore),
+            (Action::Disaster(Disaster::RestoreFromS3), it.restore_from_s3),
             (Action::Disaster(Disaster::RollBack), it.roll_back),
             (Action::Disaster(Disaster::ClockAhead), it.clock_ahead),
             (Action::Apply(it.apply.as_ref().map_or(0, |size| size.0)), it.apply.map(|_| Target::of("brokers"))),

@@ -40,6 +40,7 @@ pub const SCENARIOS: &[(&str, &str)] = scenarios![
     "broker-lost",
     "cluster-restored",
     "restored-after-renewal",
+    "restored-from-s3",
     "disks-rolled-back",
     "clock-ahead",
     "ca-rotated",

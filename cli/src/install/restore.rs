@@ -35,6 +35,7 @@ const CONFIG_DIR: &str = "/etc/selvedge";
 pub(super) async fn restore(
     file: &Path,
     recovery_key: &Path,
+    until_ms: Option<u64>,
     revocations: Vec<PathBuf>,
     owner: &str,
     place: &Place,
@@ -42,7 +43,7 @@ pub(super) async fn restore(
 ) -> anyhow::Result<ExitCode> {
     let mut files = Files::lock()?;
     let service = Service::of(Kind::Broker);
-    let (unpacked_dir, backup) = unpack(file, recovery_key)?;
+    let (unpacked_dir, backup) = unpack(file, recovery_key, until_ms, None).await?;
     if service.config().exists() {
         output::line(format_args!("keeping the existing {}", service.config().display()))?;
     } else {
@@ -65,7 +66,6 @@ pub(super) async fn restore(
     let named = config.backup_source(&service.config(), &[]).files;
     let existing: Vec<&Path> = named.iter().map(PathBuf::as_path).filter(|path| path.exists()).collect();
     service.check(&existing)?;
-    let written = output::moment(backup.manifest.time_ms);
     let options = RestoreOptions { from: RestoreFrom::Backup(backup), issuer: None, revocations };
     let target = config.clone();
     let restored = tokio::task::spawn_blocking(move || node::restore(&target, &options)).await??;
@@ -73,9 +73,11 @@ pub(super) async fn restore(
     let pin = node::pin(&config)?.context("the cluster has not been restored")?;
     save_context(&config, pin, &restored.owner_token)?;
     files.keep();
+    let written = output::moment(restored.time_ms);
     output::line(format_args!("restored the backup of {written}; the cluster's fingerprint is {pin}"))?;
     show_changes_to_repeat(&restored)?;
     output::result("changes_to_repeat", changes_to_repeat(&restored));
+    output::result("problems", &restored.problems);
     if let Some(Storage::Directory(dir)) = &config.backup.to {
         warn(output::clean(&format!(
             "note: backups go to `{}`, but mounts and systemd overrides are not restored: see `selvedge help SE0140`",

@@ -51,13 +51,18 @@ pub struct Setup {
     /// Public DNS name of the cluster; it must resolve to this machine
     #[arg(value_name = "NAME", required_unless_present = "restore")]
     pub(super) public_name: Option<String>,
-    /// Restore the cluster from this backup, with its name and configuration
-    #[arg(long, value_name = "FILE", requires = "recovery_key")]
+    /// Restore the cluster, with its name and configuration, from the directory or `s3://BUCKET/FOLDER` of its backups,
+    /// or from one backup
+    #[arg(long, value_name = "PLACE", requires = "recovery_key")]
     #[arg(conflicts_with_all = ["public_name", "host", "no_acme", "connector", "trust_domain", "port"])]
     pub(super) restore: Option<PathBuf>,
     /// With `--restore`: the cluster's recovery key
     #[arg(long, value_name = "FILE", conflicts_with = "public_name")]
     pub(super) recovery_key: Option<PathBuf>,
+    /// With `--restore`: restore the state at this time, such as `2030-03-31T18:00:00Z`
+    #[arg(long, value_name = "TIME", conflicts_with = "public_name")]
+    #[arg(value_parser = crate::command::cluster::backup::recovery::until)]
+    pub(super) until: Option<u64>,
     /// With `--restore`: records of later revocations, as for `selvedge cluster restore`
     #[arg(long, value_name = "PATH", num_args = 1.., conflicts_with = "public_name")]
     pub(super) revocations: Vec<PathBuf>,
@@ -97,8 +102,16 @@ pub(crate) async fn setup(args: Setup) -> anyhow::Result<ExitCode> {
         "`--owner` must be a user name, without `/`"
     );
     if let Some((file, key)) = args.restore.as_ref().zip(args.recovery_key.as_ref()) {
-        let code =
-            super::restore::restore(file, key, args.revocations, &args.owner, &args.place, &args.certificate).await?;
+        let code = super::restore::restore(
+            file,
+            key,
+            args.until,
+            args.revocations,
+            &args.owner,
+            &args.place,
+            &args.certificate,
+        )
+        .await?;
         if !args.no_portal {
             super::portal::install();
         }

@@ -1,6 +1,6 @@
 //! Replays an entry without the commands that panic. Only recovery may: it ends the epoch, so no replica can diverge.
 
-use selvedge_domain::{Changes, Command, State};
+use selvedge_domain::{Changes, Command, JournalRow, State};
 use serde::Serialize;
 
 use crate::trial;
@@ -21,10 +21,19 @@ pub struct LeftOut {
 }
 
 /// Applies the commands of an entry, and returns those that it had to leave out.
-pub(super) fn apply(state: &mut State, index: u64, time_ms: u64, commands: &[Command]) -> Vec<LeftOut> {
+pub(super) fn apply(
+    state: &mut State,
+    index: u64,
+    time_ms: u64,
+    commands: &[Command],
+    history: &mut Vec<JournalRow>,
+) -> Vec<LeftOut> {
     let mut try_all = |commands: &[Command]| {
-        let mut next = state.clone();
-        trial::apply(&mut next, time_ms, commands, &mut Changes::default()).map(|_| *state = next)
+        let (mut next, mut changes) = (state.clone(), Changes::default());
+        trial::apply(&mut next, time_ms, commands, &mut changes).map(|_| {
+            *state = next;
+            history.append(&mut changes.history);
+        })
     };
     if try_all(commands).is_ok() {
         return Vec::new();

@@ -163,6 +163,10 @@ impl peer_server::Peer for PeerService {
         Ok(Response::new(Box::pin(journal::serve(self.0.clone(), request.into_inner().upto_seq))))
     }
 
+    async fn history(&self, request: Request<wire::HistoryRequest>) -> Result<Response<wire::HistoryReply>, Status> {
+        Ok(Response::new(crate::history::serve(&self.0, request.into_inner().upto).await?))
+    }
+
     type TunnelStream = Pin<Box<dyn Stream<Item = Result<wire::TunnelData, Status>> + Send>>;
 
     async fn tunnel(

@@ -108,11 +108,11 @@ fn is_measured(body: &Body) -> bool {
         | CreateEnrolKey(_) => true,
         // A few rows, found by their keys.
         Misnamed(()) | InitCluster(_) | Tick(()) | DrainBroker(_) | PutSettings(_) | CompactJournal(_)
-        | KeepJournal(_) | SetAutopilot(_) | GrantOffline(_) | SetTime(_) | CreateToken(_) | RecoverOwner(_)
-        | ChangeSync(_) | MoveConnector(_) | Release(_) | RevokeEnrolKey(_) | CertificateIssued(_) | MoveCursors(_)
-        | PutCheckpointKey(_) | ReportRollback(_) | AnswerLoginCode(_) | AcceptInvitation(_) | UseAccount(_)
-        | SetPhoneAccess(_) | SetPhoneKey(_) | OrderCertificate(_) | ReportInventory(_) | SetMode(_)
-        | ConfirmMode(_) | PublishSigningKey(_) | Join(_) | Leave(_) => false,
+        | KeepJournal(_) | SetAutopilot(_) | GrantOffline(_) | MarkAudited(_) | SetTime(_) | CreateToken(_)
+        | RecoverOwner(_) | ChangeSync(_) | MoveConnector(_) | Release(_) | RevokeEnrolKey(_)
+        | CertificateIssued(_) | MoveCursors(_) | PutCheckpointKey(_) | ReportRollback(_) | AnswerLoginCode(_)
+        | AcceptInvitation(_) | UseAccount(_) | SetPhoneAccess(_) | SetPhoneKey(_) | OrderCertificate(_)
+        | ReportInventory(_) | SetMode(_) | ConfirmMode(_) | PublishSigningKey(_) | Join(_) | Leave(_) => false,
         // One pass over the rows of the brokers, of one portal group or of one user.
         RegisterClient(_) | PutBroker(_) | Revoke(_) | PutSealingKey(_) | ShareSecretKey(_) | ChangeCa(_)
         | ShareChallenge(_) | LogOutBrowser(_) | Disable(_) | RequestAccess(_) | AnswerAccess(_) | AddPhone(_)

@@ -12,27 +12,55 @@ use crate::rows::User;
 use crate::state::{IndexKey, Table};
 use crate::{Id, State};
 
-/// The tables that decide access, their kinds in audit records, and the fields that matter; all, if none is named.
-const KINDS: [(Table, &str, &[&str]); 18] = [
-    (Table::Policy, "Policy", &[]),
-    (Table::Segment, "Segment", &[]),
-    (Table::SegmentGroup, "SegmentGroup", &[]),
-    (Table::ConnectorGroup, "ConnectorGroup", &[]),
-    (Table::Delegation, "Delegation", &[]),
-    (Table::Posture, "Posture", &[]),
-    (Table::Site, "Site", &[]),
-    (Table::Placement, "Workload", &[]),
-    (Table::Software, "Software", &[]),
-    (Table::Enforcement, "mode", &[]),
-    (Table::PortalGroup, "PortalGroup", &[]),
-    (Table::WebApplication, "WebApplication", &[]),
-    (Table::PhoneAccess, "phone access", &[]),
-    (Table::AccessRequest, "access request", &[]),
-    (Table::Directory, "directory", &["login"]),
-    (Table::Group, "group", &["display_name", "external_id", "users", "expires"]),
-    (Table::User, "user", &["user_name", "attributes", "expires_ms", "membership_ends"]),
-    (Table::Connector, "connector", &["group"]),
-];
+/// What a restore does about later changes to a table. For those that it lists: their kind in audit records, and the
+/// fields that matter; all, if none is named.
+fn listing(table: Table) -> Option<(&'static str, &'static [&'static str])> {
+    use Table as T;
+    Some(match table {
+        T::Policy => ("Policy", &[]),
+        T::Segment => ("Segment", &[]),
+        T::SegmentGroup => ("SegmentGroup", &[]),
+        T::Zone => ("Zone", &[]),
+        T::ConnectorGroup => ("ConnectorGroup", &[]),
+        T::Delegation => ("Delegation", &[]),
+        T::Posture => ("Posture", &[]),
+        T::Site => ("Site", &[]),
+        T::Placement => ("Workload", &[]),
+        T::Software => ("Software", &[]),
+        T::Enforcement => ("mode", &[]),
+        T::PortalGroup => ("PortalGroup", &[]),
+        T::WebApplication => ("WebApplication", &[]),
+        T::PhoneAccess => ("phone access", &[]),
+        T::AccessRequest => ("access request", &[]),
+        T::Directory => ("directory", &["login"]),
+        T::Group => ("group", &["display_name", "external_id", "users", "expires"]),
+        T::User => ("user", &["user_name", "attributes", "expires_ms", "membership_ends"]),
+        T::Connector => ("connector", &["group"]),
+        // Their restrictions are replayed. Rotations and new memberships are listed separately.
+        T::Account | T::Agent | T::Bar | T::Ca | T::Device | T::Gateway | T::Members | T::Portal | T::Workload => {
+            return None;
+        }
+        // Void in a new epoch, or tied to an identity that is in quarantine.
+        T::Broker | T::Certificate | T::CutSession | T::EnrolKey | T::Enrolment | T::Ephemeral | T::JoinRule => {
+            return None;
+        }
+        T::Login | T::LoginCode | T::PortalToken | T::Readmission | T::RecentLogout | T::Token => return None,
+        // Machines and device managers report them again.
+        T::Availability | T::DeviceFacts | T::Inventory | T::OfflineGrant | T::Sighting => return None,
+        // No change to these takes anybody's access away.
+        T::Address | T::Channel | T::Client | T::ClientOutcomes | T::Cluster | T::Cursor | T::Idempotency => {
+            return None;
+        }
+        T::LostIds | T::Managed | T::OpenAlert | T::Organisation | T::Receiver | T::Region | T::Revision => {
+            return None;
+        }
+        T::Secret | T::SecretKey | T::UpdatePlan | T::WebCertificate => return None,
+    })
+}
+
+fn kinds() -> impl Iterator<Item = (Table, &'static str, &'static [&'static str])> {
+    Table::ALL.into_iter().filter_map(|table| listing(table).map(|(kind, fields)| (table, kind, fields)))
+}
 
 /// Describes a later emergency rotation.
 pub const CA_COMPROMISED: &str = "the restored CA keys were reported stolen: keep this broker off the network until you \
@@ -45,7 +73,7 @@ pub const CA_REPLACED: &str =
 pub fn between(state: &State, later: &State) -> Vec<String> {
     let mut keys = BTreeSet::new();
     for row in state.all_rows().chain(later.all_rows()) {
-        keys.extend(KINDS.iter().position(|(table, ..)| *table as u8 == row.table).map(|at| (at, row.key)));
+        keys.extend(Table::from_number(row.table).and_then(|table| Some((table, listing(table)?.0, row.key))));
     }
     let mut lost = Vec::new();
     if let Some(ca) = later.ca() {
@@ -54,8 +82,7 @@ pub fn between(state: &State, later: &State) -> Vec<String> {
             lost.push(if restored < ca.compromised_below { CA_COMPROMISED } else { CA_REPLACED }.to_owned());
         }
     }
-    for (at, key) in keys {
-        let (table, kind, _) = KINDS[at];
+    for (table, kind, key) in keys {
         if state.stored(table, &key) != later.stored(table, &key) {
             lost.extend(of_change(state, difference(kind, stored(state, table, &key), stored(later, table, &key))));
         }
@@ -100,7 +127,7 @@ pub fn of_change(state: &State, change: Change) -> Option<String> {
         let group = values.get("group").or(values.get("group_id")).and_then(Value::as_str);
         return Some(membership(&name, verb, group.unwrap_or("unknown")));
     }
-    let (table, _, wanted) = KINDS.into_iter().find(|(_, known, _)| *known == kind)?;
+    let (table, _, wanted) = kinds().find(|(_, known, _)| *known == kind)?;
     let is_new = id.parse::<Id>().is_ok_and(|id| state.stored(table, &id.key()).is_none());
     if matches!(table, Table::User | Table::Connector | Table::AccessRequest) && (is_new || is_deleted) {
         return None;
@@ -130,7 +157,7 @@ fn of_ca(state: &State, row: &Value) -> Option<&'static str> {
 
 fn of_row(state: &State, event: &str, row: &Value) -> Option<String> {
     let name = if event == "deleted" { row["table"].as_str()? } else { event.strip_suffix(".put")? };
-    let (table, kind, wanted) = KINDS.into_iter().find(|(table, ..)| table.name() == name)?;
+    let (table, kind, wanted) = kinds().find(|(table, ..)| table.name() == name)?;
     let values = row.as_object()?.clone();
     if event == "deleted" {
         return of_change(state, difference(kind, values, Map::new()));
@@ -151,7 +178,7 @@ fn difference(kind: &str, old: Map<String, Value>, new: Map<String, Value>) -> C
     let id = text("id").unwrap_or_default();
     let name = ["name", "user_name", "display_name", "target"].into_iter().find_map(text).unwrap_or_else(|| id.clone());
     let verb = if new.is_empty() { "deleted" } else { "changed" };
-    let mut change = Change { kind: kind.to_owned(), name, id, user: String::new(), change: verb.to_owned(), old, new };
+    let mut change = Change { kind: kind.to_owned(), name, id, change: verb.to_owned(), old, new, ..Change::default() };
     change.keep_differences();
     change
 }

@@ -2,10 +2,13 @@
 //!
 //! **Invariant:** replaying the changes in the order of the log gives the memberships and roles of the state.
 
+mod elements;
 pub mod json;
 pub mod lost;
 #[cfg(test)]
 mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -19,6 +22,10 @@ use crate::{Envelope, Event, Id, State};
 
 /// Bytes of the changes in one record: some receivers cut lines at 8 KiB.
 const RECORD_BYTES_MAX: usize = 5_000;
+/// Bytes of added and removed elements that join a change even if it is full, so that a small edit needs one record.
+const ELEMENTS_BYTES_MIN: usize = 800;
+/// Bytes of the elements that one field adds, or removes. The rest is only counted.
+const ELEMENTS_BYTES_MAX: usize = 250_000;
 /// Fields that change with everything else.
 const SECONDARY: [&str; 4] = ["policy_revision", "modified_ms", "created_ms", "number"];
 
@@ -43,6 +50,18 @@ pub struct Change {
     /// Values after the change.
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     pub new: Map<String, Value>,
+    /// For each field whose old or new value was replaced by its length: the items, entries or lines that it gained.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub added: BTreeMap<String, Vec<Value>>,
+    /// The same for those that it lost.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub removed: BTreeMap<String, Vec<Value>>,
+    /// Number of further added and removed elements, which no record lists.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub omitted: Option<usize>,
+    /// It only has more of `added` and `removed` for the previous change.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub continued: bool,
 }
 
 impl Change {
@@ -65,19 +84,74 @@ impl Change {
         self.old.retain(|field, value| !is_secondary(field) && !is_empty(value));
     }
 
-    /// Replaces the longest values by their lengths until the change fits into a record.
+    /// Replaces the longest values by their lengths until the rest fits into a record, and lists how they differ.
     fn shorten(&mut self) {
         let mut excess = self.bytes().saturating_sub(RECORD_BYTES_MAX);
         if excess == 0 {
             return;
         }
+        let (old, new) = (self.old.clone(), self.new.clone());
         let mut values: Vec<_> =
-            self.old.values_mut().chain(self.new.values_mut()).map(|it| (it.to_string(), it)).collect();
-        values.sort_by_key(|(text, _)| text.len());
-        while let Some((text, value)) = values.pop().filter(|_| excess > 0) {
+            self.old.iter_mut().chain(&mut self.new).map(|(field, it)| (it.to_string(), field, it)).collect();
+        values.sort_by_key(|(text, ..)| text.len());
+        let mut shortened = BTreeSet::new();
+        while let Some((text, field, value)) = values.pop().filter(|_| excess > 0) {
             *value = format!("[{} characters]", text.chars().count()).into();
             excess = excess.saturating_sub(text.len());
+            shortened.insert(field.clone());
         }
+        for field in shortened {
+            let sides = elements::removed_and_added(old.get(&field), new.get(&field));
+            for (listed, elements) in [&mut self.removed, &mut self.added].into_iter().zip(sides) {
+                let mut total = 0;
+                for element in elements {
+                    let bytes = element.to_string().len();
+                    // Only an object's key can make an element too long for a record.
+                    if total + bytes > ELEMENTS_BYTES_MAX || bytes > RECORD_BYTES_MAX / 2 {
+                        *self.omitted.get_or_insert(0) += 1;
+                    } else {
+                        total += bytes;
+                        listed.entry(field.clone()).or_default().push(element);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Moves the elements that do not fit into one record to further changes.
+    fn with_continuations(mut self) -> Vec<Self> {
+        if self.added.is_empty() && self.removed.is_empty() {
+            return vec![self];
+        }
+        let sides = [(true, std::mem::take(&mut self.added)), (false, std::mem::take(&mut self.removed))];
+        let empty = Self {
+            kind: self.kind.clone(),
+            name: self.name.clone(),
+            id: self.id.clone(),
+            user: self.user.clone(),
+            // A reader that replays changes must neither create the object again nor bring it back.
+            change: if self.change == "deleted" { "deleted" } else { "changed" }.to_owned(),
+            continued: true,
+            ..Self::default()
+        };
+        let mut room = RECORD_BYTES_MAX.saturating_sub(self.bytes()).max(ELEMENTS_BYTES_MIN);
+        let mut changes = Vec::new();
+        for (is_added, fields) in sides {
+            for (field, elements) in fields {
+                for element in elements {
+                    let bytes = element.to_string().len() + 1;
+                    if bytes > room {
+                        changes.push(std::mem::replace(&mut self, empty.clone()));
+                        room = RECORD_BYTES_MAX.saturating_sub(empty.bytes());
+                    }
+                    room = room.saturating_sub(bytes);
+                    let listed = if is_added { &mut self.added } else { &mut self.removed };
+                    listed.entry(field.clone()).or_default().push(element);
+                }
+            }
+        }
+        changes.push(self);
+        changes
     }
 
     fn bytes(&self) -> usize {
@@ -110,7 +184,7 @@ pub fn in_parts(changes: Vec<Change>) -> Vec<Vec<Change>> {
     let mut parts = Vec::new();
     let mut part = Vec::new();
     let mut total = 0;
-    for change in changes {
+    for change in changes.into_iter().flat_map(Change::with_continuations) {
         let bytes = change.bytes();
         if total + bytes > RECORD_BYTES_MAX && !part.is_empty() {
             parts.push(std::mem::take(&mut part));
@@ -244,6 +318,7 @@ impl States<'_> {
             change: change.to_owned(),
             old,
             new,
+            ..Change::default()
         };
         change.keep_differences();
         change.shorten();
@@ -255,7 +330,7 @@ impl States<'_> {
         let Some(Event::Deleted(gone)) = &envelope.event else { return None };
         let before = self.before?;
         let removed = before.members_of(&before.by_id(gone.id?)?).iter().map(|user| user.number).collect();
-        Some(MembersChanged { group: gone.id, added: Vec::new(), removed })
+        Some(MembersChanged { group: gone.id, removed, ..MembersChanged::default() })
     }
 
     fn memberships(&self, members: &MembersChanged) -> Vec<Change> {

@@ -54,3 +54,38 @@ fn only_values_that_do_not_fit_are_replaced_by_their_length() {
     change.shorten();
     assert_eq!(json!(change.new), json!({ "cedar": "[6002 characters]", "mode": "enforce" }));
 }
+
+#[test]
+fn a_policy_that_names_80_users_is_recorded_with_those_added_and_removed() {
+    let mut replica = Replica::new();
+    let users = Vec::from_iter((0..81).map(|number| format!("user-{number}@sales.corp.example")));
+    users.iter().for_each(|name| _ = replica.user(name));
+    let mut write = |users: &[String]| {
+        let listed = Vec::from_iter(users.iter().map(|name| format!("User::\"{name}\""))).join(", ");
+        let cedar = format!("permit(principal, action, resource) when {{ principal in [{listed}] }};");
+        let policy = json!({ "kind": "Policy", "name": "many", "cedar": cedar });
+        let parts = in_parts(recorded(&mut replica, apply(objects(&policy.to_string()))));
+        assert!(parts.iter().all(|part| json!(part).to_string().len() < 6_000));
+        parts.concat()
+    };
+    let names = |listed: &BTreeMap<String, Vec<Value>>| {
+        Vec::from_iter(listed.get("references").into_iter().flatten().map(|it| it["name"].as_str().unwrap().to_owned()))
+    };
+    let created = write(&users[..80]);
+    assert_eq!(BTreeSet::from_iter(created.iter().flat_map(|it| names(&it.added))).len(), 80);
+    assert!(created.len() > 1 && created[1..].iter().all(|it| it.continued && it.change == "changed"));
+    let [changed] = &write(&users[1..])[..] else { panic!("a small edit needs one record") };
+    assert!(changed.new["references"].as_str().unwrap().ends_with(" characters]"));
+    assert_eq!([names(&changed.added), names(&changed.removed)], [&users[80..], &users[..1]]);
+    let record = json!({ "kind": "admin.change", "action": "apply", "outcome": "done", "changes": [changed] });
+    let sentence = crate::words::sentence(&record, &Value::Null);
+    assert!(sentence.contains(&format!("references: added {}; removed {}", users[80], users[0])), "{sentence}");
+}
+
+#[test]
+fn elements_beyond_the_limit_are_counted() {
+    let hosts = Vec::from_iter((0..30_000).map(|number| format!("h{number:07}")));
+    let mut change = Change { new: Map::from_iter([("hosts".to_owned(), json!(hosts))]), ..Change::default() };
+    change.shorten();
+    assert_eq!((change.added["hosts"].len(), change.omitted), (25_000, Some(5_000)));
+}

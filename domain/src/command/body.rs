@@ -300,6 +300,9 @@ pub enum Body {
     /// Extends the offline grants of connectors, and deletes those that ended long ago.
     #[prost(message, tag = "201")]
     GrantOffline(GrantOffline),
+    /// The audit log has the gains and losses of access up to the history's record with this number.
+    #[prost(uint64, tag = "202")]
+    MarkAudited(u64),
     /// Renames an administrator token.
     #[cfg(feature = "next")]
     #[prost(message, tag = "1000")]
@@ -327,7 +330,8 @@ impl Body {
         match self {
             #[cfg(feature = "next")]
             Self::RenameToken(_) => 6,
-            Self::SetAutopilot(_) | Self::GrantOffline(_) => 5,
+            Self::SetAutopilot(_) | Self::GrantOffline(_) | Self::MarkAudited(_) => 5,
+            Self::SetLimit(set) if set.limit >= crate::limits::Limit::HistoryDays as i32 => 5,
             Self::Apply(apply)
                 if apply.puts.iter().flat_map(|put| &put.object).any(crate::spec::Object::needs_version_5) =>
             {
@@ -431,7 +435,7 @@ impl Body {
             | Self::RevokePortalToken(RevokePortalToken { login: Some(_), .. }) => Some(BrokerRole::Edge),
             Self::RecoverOwner(_) | Self::RecoverFromTheft(_) | Self::RewindTime(_) => Some(BrokerRole::Voter),
             // Proposed by the leader.
-            Self::CompactJournal(_) | Self::RecordAlerts(_) => Some(BrokerRole::Voter),
+            Self::CompactJournal(_) | Self::RecordAlerts(_) | Self::MarkAudited(_) => Some(BrokerRole::Voter),
             // Proposed by brokers on their own behalf.
             Self::InitCluster(_)
             | Self::Tick(())

@@ -22,6 +22,7 @@ use prost::Message as _;
 use crate::Feature;
 use crate::command::{Actor, ActorKind, Body, Command, NotInForce, Rejected, RejectedCode, Subject};
 use crate::event::{Envelope, Event};
+use crate::history::{Cause, OldRow, Step};
 use crate::id::Id;
 use crate::limits::{JOURNAL_MARK_EVERY, Limit, MEMBERS_ROW_MAX};
 use crate::permission::Permission;
@@ -30,7 +31,6 @@ use crate::state::{Changes, IndexKey, JournalRow, Meta, RowChange, State, Table}
 use audit::alert;
 pub(crate) use cluster::epoch::begin_epoch;
 pub use cluster::epoch::{BeginEpoch, Beyond};
-pub use cluster::later::LaterPeople;
 pub(crate) use cluster::remember::Memory;
 use cluster::remember::forget_all;
 use cluster::{ca, checkpoint, epoch, forget, rewind, secret, theft, web_certificate};
@@ -121,8 +121,8 @@ impl<'a> Draft<'a> {
         self.changes.events.truncate(self.begun.events);
         self.changes.compact_journal_upto = self.begun.compact_journal_upto;
         // Keep the hashes: they match the restored rows and events.
-        let Meta { state_hash, journal_hash, .. } = std::mem::take(&mut self.state.meta);
-        self.state.meta = Meta { state_hash, journal_hash, ..self.begun.counters.counters() };
+        let Meta { state_hash, journal_hash, history, .. } = std::mem::take(&mut self.state.meta);
+        self.state.meta = Meta { state_hash, journal_hash, history, ..self.begun.counters.counters() };
         self.ids.clear();
     }
 
@@ -223,8 +223,28 @@ impl<'a> Draft<'a> {
         self.state.meta.position = Some(Id::new(epoch, self.state.position().seq));
     }
 
-    /// Writes the command's events to the journal.
-    pub fn finish(self) {
+    /// Adds the old values of the changed rows to the history.
+    fn add_step(&mut self, cause: Cause) {
+        let changed = self.changes.rows[self.begun.rows..].iter().zip(&self.changes.before);
+        let rows = Vec::from_iter(changed.filter_map(|(change, old)| OldRow::of(change, old.as_ref())));
+        // Earlier records may be dated in the future.
+        let has_rewound = self.time_ms < self.begun.counters.time_ms;
+        if rows.is_empty() && !has_rewound {
+            return;
+        }
+        // The command may have deleted the actor's login.
+        let first = self.changes.events.get(self.begun.events);
+        let (actor, actor_id) = first.map_or_else(|| self.author(), |it| (&it.actor, it.actor_id));
+        let (actor, before) = (actor.to_owned(), self.begun.counters.position.unwrap_or_default());
+        let position = self.state.position();
+        self.changes.steps.push(Step { before, position, actor, actor_id, cause: cause as i32, rows });
+    }
+
+    /// Writes the command's events to the journal, and its changes to the history.
+    pub fn finish(mut self, cause: Cause) {
+        if self.state.supports(Feature::History) {
+            self.add_step(cause);
+        }
         self.changes.before.clear();
         let events = &mut self.changes.events[self.begun.events..];
         if let Some(last) = events.last_mut() {
@@ -614,6 +634,11 @@ fn dispatch(draft: &mut Draft, body: &Body) -> Result<(), Rejected> {
         Body::AcceptInvitation(accept) => account::accept(draft, accept),
         Body::RecordAlerts(alerts) => alert::record(draft, alerts),
         Body::RecordSightings(seen) => sighting::record(draft, seen),
+        Body::MarkAudited(number) => {
+            draft.need_broker()?;
+            draft.state.meta.history_audited = draft.state.history().number.min(*number);
+            Ok(())
+        }
         Body::GrantOffline(grant) => offline::grant(draft, &grant.connectors),
         Body::CutSessions(cut) => session::cut(draft, cut),
         Body::ChangePasskeys(change) => passkey::change(draft, change),

@@ -47,6 +47,15 @@ pub fn lines(old: &str, new: &str) -> String {
     text
 }
 
+/// The lines to remove from `old`, and those to add, to get `new`.
+pub(crate) fn removed_and_added<'a>(old: &[&'a str], new: &[&'a str]) -> [Vec<&'a str>; 2] {
+    let first = old.iter().zip(new).take_while(|(old, new)| old == new).count();
+    let (old, new) = (&old[first..], &new[first..]);
+    let last = old.iter().rev().zip(new.iter().rev()).take_while(|(old, new)| old == new).count();
+    let marked = mark(&old[..old.len() - last], &new[..new.len() - last]);
+    [Sign::Gone, Sign::New].map(|wanted| marked.iter().filter(|(sign, _)| *sign == wanted).map(|it| it.1).collect())
+}
+
 /// Marks each line as unchanged, removed or added, using the longest common subsequence.
 fn mark<'a>(old: &[&'a str], new: &[&'a str]) -> Vec<(Sign, &'a str)> {
     if old.len().saturating_mul(new.len()) > PAIRS_MAX {

@@ -77,12 +77,22 @@ impl<'a> Entitlements<'a> {
 
     /// Everybody whom a permit may be about.
     pub fn candidates(&self) -> BTreeSet<Principal> {
-        self.endpoints.iter().flat_map(|it| might_reach(self.state, self.segments, &self.for_users[0], it)).collect()
+        self.candidates_in(self.state)
+    }
+
+    /// The same in another state with the same policy revision.
+    pub(super) fn candidates_in(&self, state: &State) -> BTreeSet<Principal> {
+        self.endpoints.iter().flat_map(|it| might_reach(state, self.segments, &self.for_users[0], it)).collect()
     }
 
     /// `None` if the principal cannot reach the segment. Of each login, only the claims count.
     pub fn of(&self, principal: Principal, logins: &[Context]) -> Option<Entitlement> {
-        self.at(principal, logins, self.state.time_ms())
+        self.of_in(self.state, principal, logins)
+    }
+
+    /// The same in another state with the same policy revision.
+    pub(super) fn of_in(&self, state: &State, principal: Principal, logins: &[Context]) -> Option<Entitlement> {
+        self.at(state, principal, logins, state.time_ms())
     }
 
     /// The first end date at which the principal can no longer reach the segment.
@@ -90,22 +100,22 @@ impl<'a> Entitlements<'a> {
         let user = self.state.by_id::<crate::rows::User>(principal.id());
         let permits = now.permits.iter().filter_map(|name| self.end_dates.get(name).copied());
         let dates: BTreeSet<u64> = user.iter().flat_map(|user| user.end_dates(self.state)).chain(permits).collect();
-        dates.into_iter().find(|at_ms| self.at(principal, logins, *at_ms).is_none())
+        dates.into_iter().find(|at_ms| self.at(self.state, principal, logins, *at_ms).is_none())
     }
 
-    fn at(&self, principal: Principal, logins: &[Context], now_ms: u64) -> Option<Entitlement> {
+    fn at(&self, state: &State, principal: Principal, logins: &[Context], now_ms: u64) -> Option<Entitlement> {
         let indexes = if matches!(principal, Principal::Workload(_)) { &self.for_workloads } else { &self.for_users };
         let mut found =
             Entitlement { is_conditional: matches!(principal, Principal::Anonymous(_)), ..Default::default() };
         for (endpoint, login) in self.endpoints.iter().flat_map(|it| logins.iter().map(move |login| (it, login))) {
             let context = Context { claims: login.claims.clone(), now_ms, ..Context::default() };
             let mut request = Request { principal, endpoint: endpoint.clone(), context };
-            let best = decide(self.state, self.segments, &indexes[0], &request);
+            let best = decide(state, self.segments, &indexes[0], &request);
             request
                 .context
                 .unknown
                 .extend(login.unknown.iter().filter(|fact| matches!(fact, Fact::Attribute(_))).cloned());
-            let worst = decide(self.state, self.segments, &indexes[1], &request);
+            let worst = decide(state, self.segments, &indexes[1], &request);
             if best.allowed {
                 found.permits.extend(best.deciding.into_iter().map(|policy| policy.name));
             }

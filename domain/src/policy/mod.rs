@@ -38,6 +38,7 @@ mod index;
 mod names;
 mod nesting;
 mod other_routes;
+pub mod period;
 mod phone;
 mod publishing;
 mod reach;

@@ -99,6 +99,9 @@ pub struct Segment {
     /// Names of the regions whose brokers and connectors come first.
     #[prost(string, repeated, tag = "16")]
     pub preferred_regions: Vec<String>,
+    /// Its owners get mail about gains and losses of access. Since version 5.
+    #[prost(bool, tag = "40")]
+    pub notify_owners: bool,
     /// Earlier names, the latest first. Since version 4.
     #[prost(string, repeated, tag = "20")]
     pub former_names: Vec<String>,
@@ -225,6 +228,7 @@ impl Segment {
             offline_for: crate::offline::setting_text(self.offline_ms),
             regions: self.regions.clone(),
             preferred_regions: self.preferred_regions.clone(),
+            notify_owners: self.notify_owners,
             published_by: self.published_by.clone(),
             delegated_to: String::new(),
             renamed_from: String::new(),

@@ -4,7 +4,8 @@ use crate::command::ReportSync;
 use crate::id::Id;
 
 /// The cluster expects `selvedge directory sync` to run for a directory.
-#[derive(Clone, PartialEq, prost::Message, serde::Serialize)]
+#[derive(Clone, PartialEq, prost::Message, serde::Serialize, utoipa::ToSchema)]
+#[schema(as = EventDirectorySync)]
 pub struct DirectorySync {
     /// Tells this synchronisation from one that an administrator stopped earlier.
     #[prost(message, required, tag = "1")]

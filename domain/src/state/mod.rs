@@ -25,9 +25,10 @@ pub use read::Unnamed;
 pub use snapshot::TableSnapshot;
 pub use table::{IndexKey, Shared, Table};
 
-use crate::command::{Actor, Body, Command, Outcome, RegisterClient, Rejected};
+use crate::command::{Actor, ActorKind, Body, Command, Outcome, RegisterClient, Rejected};
 use crate::decide::{self, BeginEpoch, Draft, Memory};
 use crate::event::Envelope;
+use crate::history::{self, Cause};
 use crate::id::Id;
 use crate::rows::{self, Row};
 use key::{Block, Key, Place};
@@ -46,6 +47,10 @@ pub struct Changes {
     pub events: Vec<Envelope>,
     /// Journal rows up to this number may be deleted.
     pub compact_journal_upto: Option<u64>,
+    /// Records of the history, by number.
+    pub history: Vec<JournalRow>,
+    /// While an entry is being applied: what its commands add to the history.
+    pub(crate) steps: Vec<history::Step>,
     /// While a command is being decided: the previous values of the rows that it changed, in the same order.
     pub(crate) before: Vec<Option<Arc<[u8]>>>,
 }
@@ -84,6 +89,12 @@ pub struct Meta {
     /// The journal begins after this sequence number.
     #[prost(uint64, tag = "7")]
     pub journal_compacted: u64,
+    /// The end of the history. Since version 5.
+    #[prost(message, optional, tag = "8")]
+    pub history: Option<history::Head>,
+    /// See [`State::history_audited`]. Since version 5.
+    #[prost(uint64, tag = "9")]
+    pub history_audited: u64,
 }
 
 impl Meta {
@@ -97,6 +108,8 @@ impl Meta {
             user_number_next: self.user_number_next,
             group_number_next: self.group_number_next,
             journal_compacted: self.journal_compacted,
+            history: None,
+            history_audited: self.history_audited,
         }
     }
 }
@@ -115,6 +128,8 @@ pub struct State {
     /// Derived from the CA's row, for the same reason.
     pub(crate) ca_standing: rows::CaStanding,
     pub(crate) meta: Meta,
+    /// See [`State::past_ms`].
+    pub(crate) is_past: bool,
 }
 
 impl Default for State {
@@ -124,7 +139,17 @@ impl Default for State {
         let (index, lists, hash) = (OrdMap::default(), OrdMap::default(), StateHash::default());
         let standing = rows::ClusterStanding::default();
         let ca_standing = rows::CaStanding::default();
-        Self { tables, index, lists, hash, known: Known::default(), standing, ca_standing, meta: Meta::default() }
+        Self {
+            tables,
+            index,
+            lists,
+            hash,
+            known: Known::default(),
+            standing,
+            ca_standing,
+            meta: Meta::default(),
+            is_past: false,
+        }
     }
 }
 
@@ -194,6 +219,7 @@ impl State {
         let mut memory = Memory::default();
         let outcome = self.apply_with(&mut memory, time_ms, command, changes);
         memory.write(self, &mut changes.rows);
+        self.close_record(changes, 0);
         outcome
     }
 
@@ -213,6 +239,7 @@ impl State {
             outcomes.push(self.apply_with(&mut memory, time_ms, command, changes));
         }
         memory.write(self, &mut changes.rows);
+        self.close_record(changes, 0);
         outcomes
     }
 
@@ -233,7 +260,12 @@ impl State {
             }
         };
         memory.remember(&mut draft, command, &outcome);
-        draft.finish();
+        draft.finish(match command.body {
+            Body::Apply(_) | Body::Publish(_) => Cause::Policy,
+            Body::Expire(_) => Cause::EndDate,
+            _ if command.actor.kind == ActorKind::Directory => Cause::Directory,
+            _ => Cause::Admin,
+        });
         outcome
     }
 
@@ -250,7 +282,16 @@ impl State {
         let mut draft = Draft::by(&mut state, &mut made, time_ms, begin.broker.node, Actor::BOOTSTRAP);
         decide::begin_epoch(&mut draft, begin)?;
         let ids = std::mem::take(&mut draft.ids);
-        draft.finish();
+        draft.finish(Cause::Restore);
+        let lost_since_ms = if begin.beyond.rolled_back || self.rolled_back_ms().is_some() {
+            // Nobody knows when the disk's snapshot was taken. An epoch's number is its start, in seconds.
+            u64::from(self.position().epoch) * 1_000
+        } else if begin.holds {
+            self.time_ms()
+        } else {
+            0
+        };
+        state.close_record(&mut made, lost_since_ms);
         (*self, *changes) = (state, made);
         Ok(ids)
     }

@@ -1,8 +1,10 @@
 //! `admin.change` records as sentences. Unknown actions are described by the objects that they changed.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
-use super::{cell, field, label};
+use super::{SHOWN, cell, field, label, some_of};
 
 /// Longer values are left to the full record.
 const VALUE_BYTES_MAX: usize = 60;
@@ -286,20 +288,34 @@ fn clause(change: &Value, has_only_differences: bool, names: &Value) -> String {
     let former = change["old"][name_field].as_str().filter(|old| text("change") == "changed" && *old != text("name"));
     let object = former.map_or(object, |old| format!("renamed {} {old} to {}", noun(text("kind")), text("name")));
     let new = super::with_names(&change["new"], names);
+    let sides = ["added", "removed"].into_iter().filter_map(|side| change[side].as_object());
+    let listed: BTreeSet<&String> = sides.flat_map(|fields| fields.keys()).collect();
     let mut fields = Vec::new();
     for (name, value) in new.as_object().into_iter().flatten().filter(|(name, _)| name.as_str() != "generation") {
-        if former.is_some() && name == name_field {
+        if (former.is_some() && name == name_field) || listed.contains(name) {
             continue;
         }
         let value = field(name, value);
         let is_short = (1..=VALUE_BYTES_MAX).contains(&value.len());
         fields.push(if is_short { format!("{}: {value}", label(name)) } else { label(name) });
     }
+    fields.extend(listed.into_iter().map(|name| format!("{}: {}", label(name), elements(change, name, names))));
     if text("change") == "changed" && text("kind") != "secret" && has_only_differences && !fields.is_empty() {
         format!("{object} ({})", fields.join(", "))
     } else {
         object
     }
+}
+
+/// What a long field gained and lost: `added ann, bob; removed cy`.
+fn elements(change: &Value, name: &str, names: &Value) -> String {
+    let side = |side: &str| {
+        let text = |it: &Value| field(name, &super::with_names(it.get("name").unwrap_or(it), names));
+        let texts: Vec<String> = change[side][name].as_array()?.iter().map(text).collect();
+        let is_short = texts.iter().take(SHOWN).all(|text| text.len() <= VALUE_BYTES_MAX);
+        Some(format!("{side} {}", if is_short { some_of(&texts) } else { texts.len().to_string() }))
+    };
+    Vec::from_iter(["added", "removed"].into_iter().filter_map(side)).join("; ")
 }
 
 #[cfg(test)]

@@ -37,6 +37,8 @@ pub enum Property {
     RollbacksUndoMembers,
     FilesAdmitNobodyElse,
     InvitedGroupsAreNotPruned,
+    ThePastIsRebuilt,
+    RestoresAdmitNobodyUnnamed,
 }
 
 impl Property {

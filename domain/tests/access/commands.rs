@@ -38,5 +38,6 @@ commands! {
         RequestReadmission Readmit Retire RecoverFromTheft ChangeUpdates AdvanceUpdate
         CertificateIssued MoveConnector DeleteConnector AssignAddress ReportInventory SetMode ConfirmMode CutSessions
         PutCheckpointKey ReportRollback RecordAlerts RecordMail RecordSightings ChangeSync SetAutopilot GrantOffline
-        ConfirmLogins AskLoginCode AnswerLoginCode ChangePasskeys UseAccount OrderCertificate PublishSigningKey ShareChallenge;
+        ConfirmLogins AskLoginCode AnswerLoginCode ChangePasskeys UseAccount OrderCertificate PublishSigningKey ShareChallenge
+        MarkAudited;
 }

@@ -39,6 +39,8 @@ pub struct World {
     secret: Vec<u8>,
     revisions: Vec<(u64, Objects)>,
     groups: GroupFiles,
+    history: crate::history::History,
+    restores: crate::restores::Restores,
     upgrades: bool,
 }
 
@@ -65,6 +67,8 @@ impl World {
             secret: Vec::new(),
             revisions: Vec::new(),
             groups: GroupFiles::default(),
+            history: Default::default(),
+            restores: Default::default(),
             upgrades,
         };
         let objects = [
@@ -74,7 +78,13 @@ impl World {
             Object::Posture(true),
         ];
         world.apply(&objects, Vec::new(), None).unwrap();
+        world.history.note(&world.replica.state, &world.replica.changes);
         steps.iter().for_each(|step| world.step(*step));
+        world
+            .violations
+            .extend(world.history.violation(&world.replica.state).map(|it| (Property::ThePastIsRebuilt, it)));
+        let readmitted = world.restores.violation(&world.replica.state);
+        world.violations.extend(readmitted.map(|it| (Property::RestoresAdmitNobodyUnnamed, it)));
         world
     }
 
@@ -88,6 +98,8 @@ impl World {
         self.secret = sha256(&[&self.secret]).to_vec();
         let known = self.model.credentials.clone();
         let is_done = self.take(step).is_some();
+        self.history.note(&self.replica.state, &self.replica.changes);
+        self.restores.note(&before, &self.replica.state, &self.replica.changes.events);
         if !is_done {
             self.refused.push(step);
         }

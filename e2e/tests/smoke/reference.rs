@@ -39,8 +39,9 @@ const SUFFIXES: [&str; 25] = [
     "_watchers",
 ];
 /// Gauges without a unit.
-const BARE: [&str; 9] = [
+const BARE: [&str; 10] = [
     "selvedge_audit_unwritable",
+    "selvedge_backup_failing",
     "selvedge_cluster_disk_slow",
     "selvedge_cluster_peer_detours",
     "selvedge_cluster_term",

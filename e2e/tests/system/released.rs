@@ -361,7 +361,7 @@ fn migrate_groups(released: &Deployment, names: &[&str]) {
     let objects = released.json(&["get", "--json"])["objects"].take();
     let kept = objects.as_array().expect("a list").iter().filter(|object| object["prune"] == false);
     assert_eq!(Vec::from_iter(kept.filter_map(|group| group["name"].as_str())), names);
-    assert_eq!(released.ok(&["apply", "--prune", "-f", text(&files)]), "no changes\n");
+    assert!(released.ok(&["apply", "--prune", "-f", text(&files)]).starts_with("no changes\n"));
 }
 
 /// Checks the end dates, the groups that invitations made, the phone, the portal token and the review.
@@ -395,6 +395,38 @@ fn connector_is_outdated(released: &Deployment) {
         };
         status["machines"].as_array().expect("a list").iter().any(is_outdated)
     });
+}
+
+#[test]
+fn one_command_brings_machines_back_after_restoring_the_backup_from_before_finalising() {
+    let mut released = start(&VERSION_3);
+    released.spawn("c1", &["connector", "run", "--config", "c1.toml"]);
+    let made = released.json(&["backup", "init", "--recovery-key-out", "recovery.key", "--json"]);
+    let location = made["backups"][0]["location"].as_str().expect("a path");
+    std::fs::copy(released.path(location), released.path("last.backup")).expect("a copy");
+    released.ok(&["cluster", "finalise"]);
+    wait("the CA to be published", || released.run(&["ca", "export", "--history"]).status.success());
+    rotate(&released, &["--root-key", "root.key", "--no-wait"]);
+    let blocks = |name: &str| released.get("ca")["blocking"].to_string().contains(name);
+    wait("the connector to trust the new CA", || !blocks("\"c1\""));
+    rotate(&released, &["--finish", "--force"]);
+    let is_up = |released: &Deployment| released.connectors().iter().any(|it| it["name"] == "c1" && it["up"] == true);
+    wait("the connector under the new CA", || is_up(&released));
+    released.kill("c1");
+
+    (0..BROKERS.len()).for_each(|number| released.kill_broker(number));
+    for lost in ["b1", "home"] {
+        std::fs::remove_dir_all(released.path(lost)).expect("the directory is removed");
+    }
+    let restore = ["restore", "--from", "last.backup", "--recovery-key", "recovery.key"];
+    let epoch = crate::restore::restore(&mut released, &restore);
+    released.start_broker(0);
+    released.brokers.truncate(1);
+    released.go_on(epoch["pin"].as_str().expect("a pin"), epoch["token"].as_str().expect("a token"));
+    rotate(&released, &["--root-key", "root.key", "--after-restore"]);
+    released.ok(&["cluster", "release", "--connector", "c1"]);
+    released.spawn("c1", &["connector", "run", "--config", "c1.toml"]);
+    wait("the connector to return", || is_up(&released));
 }
 
 /// Rotates the CA with the root key that the release wrote. `older` is the build that the connector runs, if not this one.

@@ -75,6 +75,48 @@ fn sessions_are_counted_once_and_a_deleted_leaver_is_reviewed() {
     only_an_unchanged_review_verifies(&shop);
 }
 
+#[test]
+fn history_stays_with_its_application_when_another_takes_its_name() {
+    let shop = Shop::open(1);
+    let (deployment, port) = (&shop.deployment, shop.app.port());
+    let (ann, bob) = (deployment.client("ann", ANN), deployment.client("bob", "bob@test.example"));
+    wait("a session", || shop.nc(&ann, "shop.internal", port).0 == "HELLO\n");
+    shop.nc(&bob, "shop.internal", port);
+    deployment.record("session.close", |record| record["down_bytes"].as_u64() > Some(0));
+    let history = |name: &str| {
+        let review = audit(&shop, &["review", "--app", name])["review"].take();
+        assert_eq!((&review["entitled"][0]["name"], &review["caveats"]), (&json!(ANN), &json!([])));
+        let total = audit(&shop, &["activity", "--app", name])["total"].take();
+        [review["entitled"][0]["last_used_ms"].is_u64(), total["sessions"] != 0, total["denials"] != 0]
+    };
+    let used = |user: &str| {
+        let review = audit(&shop, &["review", "--user", user]);
+        Vec::from_iter(review["review"]["leavers"][0]["uses"].as_object().expect("uses").keys().cloned())
+    };
+    let rename = |from, to| deployment.ok(&["app", "rename", from, to]);
+    deployment.apply_lines(r#"{kind: Policy, name: all, cedar: 'permit(principal in Group::"sales", action == Action::"connect", resource);'}"#);
+    deployment.ok(&["delete", "policy", "sales-shop"]);
+
+    rename("shop", "legacy");
+    deployment.apply_segments(&[("shop", "new.internal", port + 1)]);
+    assert_eq!([history("legacy"), history("shop")], [[true; 3], [false; 3]]);
+    assert_eq!(used(ANN), ["legacy"]);
+
+    for (from, to) in [("shop", "spare"), ("legacy", "shop"), ("spare", "legacy")] {
+        rename(from, to);
+    }
+    assert_eq!([history("legacy"), history("shop")], [[false; 3], [true; 3]]);
+
+    deployment.ok(&["delete", "segment", "shop"]);
+    deployment.apply_segments(&[("shop", "shop.internal", port)]);
+    assert_eq!(history("shop"), [false; 3]);
+
+    let path = format!("/scim/v2/Users/{}", shop.ann);
+    shop.patch(0, &path, json!([{ "op": "replace", "path": "userName", "value": "lee@test.example" }]));
+    deployment.user(&shop.token, ANN);
+    assert_eq!([used("lee@test.example"), used(ANN)], [vec!["shop (deleted)"], vec![]]);
+}
+
 fn only_an_unchanged_review_verifies(shop: &Shop) {
     let signed = shop.deployment.ok(&["audit", "review", "--user", ANN, "-o", "signed"]);
     let file = shop.deployment.path("review.json");

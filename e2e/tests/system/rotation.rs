@@ -126,8 +126,7 @@ fn backups_from_after_during_and_before_a_change_of_root_bring_a_connector_back(
         if *backup == during {
             rotate(&deployment, &["--finish"]);
         } else if *backup == before {
-            replace(&deployment, &change_root);
-            replace(&deployment, &["--root-key", text(&new_root)]);
+            rotate(&deployment, &[&change_root[..], &["--after-restore"]].concat());
         }
         deployment.ok(&["cluster", "release", "--connector", "connector"]);
         restart_connector(&mut deployment);

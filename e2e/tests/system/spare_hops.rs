@@ -127,12 +127,14 @@ fn each_session_on_a_spare_hop_has_its_own_bytes_verdict_and_record() {
 
 #[test]
 fn a_request_on_the_spare_hop_of_a_frozen_broker_arrives_once_through_another() {
-    let till = Till::open(Shop::on(Deployment::for_failover(binary())));
+    let mut till = Till::open(Shop::on(Deployment::for_failover(binary())));
     let broker = till.warm_up();
     till.shop.deployment.signal_broker(broker, Signal::STOP);
     let sent = till.send("pay");
     till.shop.deployment.signal_broker(broker, Signal::CONT);
     sent.unwrap();
+    // The hop of the last warm-up may only now become a spare, which would last a minute.
+    till.shop.deployment.kill("listener");
     wait("the end of its spares", || till.metric(broker, KEPT) == 0);
     assert_eq!(till.times("pay"), 1);
 }

@@ -16,9 +16,10 @@ use selvedge_e2e::{Deployment, Process, Signal, binary, free_ports, http_get, sa
 use serde_json::{Value, json};
 
 /// Files without which a role reports the damage and carries on, with the reason why nobody gains access.
-const DISPENSABLE: [(&str, &str); 11] = [
+const DISPENSABLE: [(&str, &str); 12] = [
     ("checkpoint", "the next one from a broker replaces it"),
     ("acknowledged.json", "it only causes another renewal"),
+    ("node/backup.cursor", "the next full backup replaces it"),
     ("node/checkpoint.key", "a new key is published"),
     ("node/recovery.pub", "backups fail, and so does whatever needs one"),
     ("node/secrets.sealed", "features that need a secret fail"),

@@ -3,6 +3,7 @@
 use selvedge_domain::Id;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use utoipa::ToSchema;
 
 /// A line of the event log.
 #[derive(Clone, Debug, Deserialize)]
@@ -25,9 +26,10 @@ impl LogLine {
 }
 
 /// An event.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct EventLine {
     /// Its log position.
+    #[schema(value_type = Id)]
     pub id: Option<Id>,
     /// When it happened: cluster time in milliseconds.
     pub time_ms: u64,
@@ -37,17 +39,27 @@ pub struct EventLine {
     pub actor: String,
     /// True for the last event of a command.
     pub last: bool,
-    /// Its kind, such as `user.put`.
+    /// Its type, such as `user.put`.
     pub event: String,
-    /// What was written; the fields depend on the kind.
+    /// What was written; the fields depend on the type.
     pub row: Value,
-    /// Names of the objects and brokers that it refers to, by ID.
+    /// Current names of the objects and brokers that it refers to, by ID; absent if there are none.
+    #[schema(value_type = std::collections::BTreeMap<String, String>)]
     #[serde(default, skip_serializing_if = "Value::is_null")]
     pub names: Value,
 }
 
-/// A position between two commands.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+/// A row of a snapshot.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct SnapshotLine {
+    /// The type of event that would write it: `user.put`, `group.put` or `members.changed`.
+    pub event: String,
+    /// The row of that event.
+    pub row: Value,
+}
+
+/// The reader has received everything up to a position between two commands.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Bookmark {
     /// The position.
     pub bookmark: Id,

@@ -33,6 +33,7 @@ pub mod flows;
 pub mod health;
 pub mod invitations;
 pub mod machines;
+pub mod past;
 pub mod people;
 pub mod phones;
 pub mod portal_tokens;
@@ -44,7 +45,6 @@ pub mod receivers;
 pub mod record;
 pub mod requests;
 pub mod review;
-pub mod revocations;
 pub mod sessions;
 pub mod sync;
 #[cfg(test)]

@@ -26,7 +26,7 @@ pub struct Problem {
 }
 
 /// The last line of a stream that cannot continue.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct StreamEnd {
     /// What went wrong.
     pub error: String,
@@ -34,11 +34,12 @@ pub struct StreamEnd {
     pub code: String,
     /// Where the stream can be resumed, if it can.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Resume>)]
     pub resume: Option<Open<Resume>>,
 }
 
 /// Where to resume a stream.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(untagged)]
 pub enum Resume {
     /// ID of the next event.

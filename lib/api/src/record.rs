@@ -4,6 +4,7 @@ pub use selvedge_domain::audit::Change;
 use serde::{Deserialize, Serialize};
 
 use selvedge_domain::agent::{Alert, Flow};
+use selvedge_domain::policy::effects::{Certainty, Direction};
 use selvedge_domain::rows::{AccessRequest, Segment, User};
 use selvedge_domain::state::Shared;
 use selvedge_domain::{Id, State};
@@ -72,6 +73,9 @@ pub enum Record {
     /// A user requested access that somebody has to approve.
     #[serde(rename = "access.requested")]
     AccessRequested(Box<AccessRequested>),
+    /// Principals gained or lost access.
+    #[serde(rename = "access.change")]
+    AccessChange(AccessChangeRecord),
     /// A count of attempts without a proven identity.
     #[serde(rename = "edge.strangers")]
     Strangers(Strangers),
@@ -90,7 +94,7 @@ pub enum Record {
 }
 
 /// All kinds of records, and `seal`, which only receivers get.
-pub const KINDS: [&str; 23] = [
+pub const KINDS: [&str; 24] = [
     "session.open",
     "session.move",
     "session.traffic",
@@ -108,6 +112,7 @@ pub const KINDS: [&str; 23] = [
     "admin.change",
     "enforce.receipt",
     "access.requested",
+    "access.change",
     "edge.strangers",
     "broker.overload",
     "availability.change",
@@ -137,6 +142,7 @@ impl Record {
             Self::AdminChange(_) => "admin.change",
             Self::EnforceReceipt(_) => "enforce.receipt",
             Self::AccessRequested(_) => "access.requested",
+            Self::AccessChange(_) => "access.change",
             Self::Strangers(_) => "edge.strangers",
             Self::BrokerOverload(_) => "broker.overload",
             Self::AvailabilityChange(_) => "availability.change",
@@ -420,6 +426,9 @@ pub struct Denied {
     /// The missing facts about the device, if it was refused for that.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub detail: String,
+    /// Segment's ID, if one matched. Earlier releases record only its name.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub segment: String,
     /// Segment's name, if one matched.
     pub segment_name: String,
     /// Name of the segment's first group.
@@ -632,6 +641,62 @@ impl AccessRequested {
             link: format!("{public_url}/console/requests"),
         })
     }
+}
+
+/// Principals gained or lost access to one target, for one reason.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccessChangeRecord {
+    /// Whether access was gained or lost.
+    pub direction: Direction,
+    /// `application`, `egress`, `talk`, `role` or `delegation`.
+    pub target_kind: String,
+    /// The target's name at the time.
+    pub target: String,
+    /// The target's ID; a role has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target_id: Option<Id>,
+    /// In which circumstances the change applies.
+    pub certainty: Certainty,
+    /// Number of principals concerned.
+    pub count: u64,
+    /// At most [`Self::PRINCIPALS_MAX`] of them.
+    pub principals: Vec<NamedPrincipal>,
+    /// `policy`, `directory`, `end_date`, `admin` or `restore`.
+    pub cause: String,
+    /// The policies that give the access, or gave it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub permits: Vec<String>,
+    /// The policies that deny the access, or denied it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub denies: Vec<String>,
+    /// The groups that the principals joined or left.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<String>,
+    /// Who made the change, as in [`AdminChange::actor`].
+    pub actor: String,
+    /// The actor's name at the time.
+    pub actor_name: String,
+    /// Position after the change.
+    pub position: Id,
+    /// When the change was made: cluster time in milliseconds.
+    pub changed_ms: u64,
+    /// The comparison stopped early, so the change may have further effects.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub incomplete: bool,
+}
+
+impl AccessChangeRecord {
+    /// Most principals that a record lists. The rest is only counted.
+    pub const PRINCIPALS_MAX: usize = 100;
+}
+
+/// A principal whose access changed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NamedPrincipal {
+    /// `user/1-42`, `workload/1-43`, ...
+    pub id: String,
+    /// The principal's name at the time.
+    pub name: String,
 }
 
 /// Attempts on the edge without a proven identity; at most one record a minute per prefix and reason.

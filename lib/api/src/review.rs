@@ -16,6 +16,20 @@ pub enum ReviewSubject {
     User(String),
 }
 
+/// Asks for a review of an earlier time or period.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PastReview {
+    /// What to review.
+    pub subject: ReviewSubject,
+    /// The time, or the end of the period: RFC 3339, or a day for its end in UTC. By default now.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub until: Option<String>,
+    /// For an application: the start of the period. A day stands for its start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub since: Option<String>,
+}
+
 /// A review as a broker has signed it, which `selvedge audit verify` checks.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -39,6 +53,15 @@ pub struct Review {
     pub time_ms: u64,
     /// The policy revision at that time.
     pub revision: u64,
+    /// For a review of the past: the time that it is about, or the end of its period.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub until_ms: Option<u64>,
+    /// For a review of a period: its start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub since_ms: Option<u64>,
+    /// The parts of the period about which the history is incomplete, in words.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gaps: Vec<String>,
     /// For each broker that answered: the time of the oldest record that counts.
     pub records_since_ms: BTreeMap<String, u64>,
     /// Brokers whose records are missing or not up to date.
@@ -78,6 +101,50 @@ pub struct Entitled {
     /// When an end date takes this access away: cluster time in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_ms: Option<u64>,
+    /// In a review of a period, which lists them once for each time that they had access.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub period: Option<AccessPeriod>,
+}
+
+/// An uninterrupted time of access.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct AccessPeriod {
+    /// Its start: cluster time in milliseconds.
+    pub from_ms: u64,
+    /// Its end.
+    pub until_ms: u64,
+    /// The change that began it; none if it began before the review's period.
+    pub granted_by: Option<PeriodChange>,
+    /// The change that ended it; none if it lasted to the end of the review's period.
+    pub ended_by: Option<PeriodChange>,
+}
+
+/// A change that gave or took access.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct PeriodChange {
+    /// `policy`, `directory`, `end_date`, `admin` or `restore`.
+    pub cause: String,
+    /// `token/1-5`, `user/1-42`, `directory/1-7`; empty for an end date.
+    pub actor: String,
+    /// Their name at the time.
+    pub actor_name: String,
+    /// Its position in the event log, as in the audit record.
+    pub position: Option<String>,
+}
+
+impl AccessPeriod {
+    /// Its start, the change that began it, its end, and the change that ended it.
+    pub fn cells(&self) -> [String; 4] {
+        let by = |change: &Option<PeriodChange>, otherwise: &str| match change {
+            None => otherwise.to_owned(),
+            Some(PeriodChange { cause, position: None, .. }) => cause.replace('_', " "),
+            Some(PeriodChange { cause, actor, actor_name, position: Some(position) }) => {
+                let kind = actor.split('/').next().unwrap_or_default();
+                format!("{} ({}, {position})", format!("{kind} {actor_name}").trim_end(), cause.replace('_', " "))
+            }
+        };
+        [time(self.from_ms), by(&self.granted_by, "(earlier)"), time(self.until_ms), by(&self.ended_by, "(not ended)")]
+    }
 }
 
 /// A user's offboarding status.
@@ -134,6 +201,12 @@ pub struct LastUse {
 impl Review {
     /// The result in one sentence.
     pub fn finding(&self) -> String {
+        if let (ReviewSubject::Application(name), Some(until_ms)) = (&self.subject, self.until_ms) {
+            let count = std::collections::BTreeSet::from_iter(self.entitled.iter().map(|it| &it.id)).len();
+            let when = self.since_ms.map_or_else(|| "at".to_owned(), |it| format!("between {} and", time(it)));
+            let doubt = if self.gaps.is_empty() { "" } else { ", as far as the history shows" };
+            return format!("{count} could reach {name} {when} {}{doubt}", time(until_ms));
+        }
         match (&self.subject, self.entitled.len()) {
             (ReviewSubject::Application(name), 0) if !self.caveats.is_empty() => {
                 format!("No users or workloads found with access to {name}, but the review may be incomplete")
@@ -157,22 +230,29 @@ impl Review {
     pub fn notes(&self) -> Vec<String> {
         let since: Vec<String> =
             self.records_since_ms.iter().map(|(name, ms)| format!("{:.10} at {name}", time(*ms))).collect();
-        let made = format!(
-            "As of {}, policy revision {}. Records since {}.",
-            time(self.time_ms),
-            self.revision,
-            since.join(", ")
-        );
+        let mut made = format!("As of {}, policy revision {}.", time(self.as_of_ms()), self.revision);
+        if self.since_ms.is_none() {
+            made += &format!(" Records since {}.", since.join(", "));
+        }
         let missing = self.missing.iter().map(|name| format!("Incomplete: records of broker {name} are missing."));
         let offline = self.offline_for.iter().map(|(name, period)| {
             format!("{name} has offline access: without a quorum, a revocation can take up to {period}.")
         });
-        [made].into_iter().chain(missing).chain(self.caveats.clone()).chain(offline).collect()
+        let gaps = self.gaps.iter().map(|gap| format!("Incomplete: {gap}."));
+        [made].into_iter().chain(missing).chain(gaps).chain(self.caveats.clone()).chain(offline).collect()
+    }
+
+    /// The time that the review is about.
+    pub fn as_of_ms(&self) -> u64 {
+        self.until_ms.unwrap_or(self.time_ms)
     }
 
     /// The headings of [`Self::rows`].
     pub fn columns(&self) -> &'static [&'static str] {
         match self.subject {
+            ReviewSubject::Application(_) if self.since_ms.is_some() => {
+                &["Name", "Directory", "ID", "Access", "Policies", "From", "Granted by", "Until", "Ended by"]
+            }
             ReviewSubject::Application(_) => {
                 &["Name", "Directory", "ID", "Access", "Policies", "Limited by", "Last used"]
             }
@@ -183,24 +263,26 @@ impl Review {
     /// The review as a table.
     pub fn rows(&self) -> Vec<Vec<String>> {
         let entitled = self.entitled.iter().map(|it| {
-            vec![
+            let mut row = vec![
                 it.name.clone(),
                 it.directory.clone().unwrap_or_default(),
                 it.id.clone(),
                 format!("{}{}", if it.conditional { "conditional" } else { "always" }, it.until()),
                 it.policies.join(", "),
-                it.limited_by.join(", "),
-                it.last_used_ms.map(time).unwrap_or_default(),
-            ]
+            ];
+            match &it.period {
+                Some(period) => row.extend(period.cells()),
+                None => row.extend([it.limited_by.join(", "), it.last_used_ms.map(time).unwrap_or_default()]),
+            }
+            row
         });
         let leavers = self.leavers.iter().flat_map(|it| {
-            let now = (self.time_ms, "status".to_owned(), it.status.clone());
+            let now = (self.as_of_ms(), "status".to_owned(), it.status.clone());
             let row = |(at_ms, event, detail)| vec![time(at_ms), it.name.clone(), it.id.clone(), event, detail];
-            let access = it
-                .applications
-                .iter()
-                .map(|(name, access)| (self.time_ms, "can reach".to_owned(), format!("{name}: {}", access.summary())));
-            let roles = it.roles.iter().map(|role| (self.time_ms, "role".to_owned(), role.clone()));
+            let access = it.applications.iter().map(|(name, access)| {
+                (self.as_of_ms(), "can reach".to_owned(), format!("{name}: {}", access.summary()))
+            });
+            let roles = it.roles.iter().map(|role| (self.as_of_ms(), "role".to_owned(), role.clone()));
             it.events().into_iter().chain([now]).chain(roles).chain(access).map(row)
         });
         entitled.chain(leavers).collect()

@@ -11,8 +11,8 @@ use crate::health::Health;
 use crate::machines::ConnectorView;
 use crate::people::GroupList;
 use crate::record::{AdminChange, Record};
-use crate::revocations::SavedRecord;
 use crate::{Open, Verbatim};
+use selvedge_domain::evidence::saved::SavedRecord;
 
 fn read<T: DeserializeOwned>(json: &Value) -> T {
     T::deserialize(json).unwrap()

@@ -11,6 +11,7 @@
 //! This module does not know the contents of rows, events or the meta.
 
 mod block;
+pub(crate) mod history;
 mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -30,6 +31,7 @@ use indexmap::IndexMap;
 use parking_lot::{Mutex, MutexGuard};
 use rustc_hash::FxBuildHasher;
 
+pub use history::read_history;
 pub use selvedge_types::{JournalRow, RowChange};
 pub(crate) use snapshot::export;
 pub use snapshot::{Head, Snapshot, verify};
@@ -73,6 +75,8 @@ pub struct ApplyBatch {
     pub journal: Vec<JournalRow>,
     /// The journal's hash after some of the rows, by sequence number.
     pub journal_marks: Vec<(u64, [u8; 32])>,
+    /// Records of the history, in order.
+    pub history: Vec<JournalRow>,
     /// Metadata of the state after these changes.
     pub meta: Vec<u8>,
 }
@@ -85,6 +89,7 @@ pub struct StateStore {
     /// Lock order: `side` first, then `waiting`.
     waiting: Mutex<Waiting>,
     journal_last: AtomicU64,
+    installs: AtomicU64,
     writing: Writing,
 }
 
@@ -96,6 +101,7 @@ type Rows = IndexMap<(u8, Vec<u8>), Option<Arc<[u8]>>, FxBuildHasher>;
 struct Waiting {
     rows: Rows,
     journal_marks: Vec<(u64, [u8; 32])>,
+    history: Vec<JournalRow>,
     journal_last: Option<u64>,
     meta: Option<Vec<u8>>,
     bytes: usize,
@@ -135,6 +141,7 @@ impl StateStore {
             side: Mutex::new(side),
             waiting: Mutex::default(),
             journal_last: AtomicU64::new(bounds.last),
+            installs: AtomicU64::new(0),
             writing: Writing::default(),
         };
         store.clear(other(side))?;
@@ -172,7 +179,7 @@ impl StateStore {
         if let Some(failed) = &waiting.failed {
             return Err(failed.clone());
         }
-        waiting.bytes += batch.journal.iter().map(|row| row.bytes.len()).sum::<usize>();
+        waiting.bytes += batch.journal.iter().chain(&batch.history).map(|row| row.bytes.len()).sum::<usize>();
         if let Some(last) = batch.journal.last() {
             waiting.journal_last = Some(last.seq);
             self.journal_last.store(last.seq, Ordering::Release);
@@ -182,6 +189,7 @@ impl StateStore {
             waiting.rows.insert((table, key), value);
         }
         waiting.journal_marks.extend(batch.journal_marks);
+        waiting.history.extend(batch.history);
         waiting.meta = Some(batch.meta);
         if waiting.bytes <= WAITING_BYTES_MAX {
             return Ok(());
@@ -241,6 +249,7 @@ impl StateStore {
         for (seq, hash) in &waiting.journal_marks {
             batch.put(Space::StateMeta, mark_key(*seq), hash);
         }
+        history::add(&mut batch, &waiting.history);
         batch.put(Space::StateMeta, META, waiting.meta.as_deref().unwrap_or_default());
         self.put(batch, sync)
     }
@@ -410,7 +419,7 @@ impl StateStore {
         Ok(Snapshot::new(self.engine.open_checkpoint(dir)?))
     }
 
-    /// Replaces the state with an exported one, and empties the journal. Returns the meta.
+    /// Replaces the state with an exported one, and empties the journal and the history. Returns the meta.
     ///
     /// The whole stream is read and verified before anything changes; a crash leaves either the old state or the new
     /// one.
@@ -427,6 +436,8 @@ impl StateStore {
             batch.put(Space::StateMeta, LAST, head.journal_last.to_be_bytes());
             batch.clear(Space::Fetched);
             batch.clear(Space::Journal);
+            history::remove(&mut batch, u64::MAX);
+            self.installs.fetch_add(1, Ordering::AcqRel);
             // Synced, which also makes all earlier batches of rows durable.
             self.put(batch, true)?;
             Ok(head)

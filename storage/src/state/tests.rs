@@ -21,7 +21,7 @@ fn open(disk: &Disk) -> StateStore {
 
 fn write(store: &StateStore, rows: &[RowChange], journal: &[JournalRow], meta: &[u8], sync: bool) -> Result<(), Error> {
     let (rows, journal, meta) = (rows.to_vec(), journal.to_vec(), meta.to_vec());
-    store.write(ApplyBatch { rows, journal, journal_marks: Vec::new(), meta }, sync)
+    store.write(ApplyBatch { rows, journal, meta, ..ApplyBatch::default() }, sync)
 }
 
 fn load(store: &StateStore) -> (Rows, Option<Vec<u8>>) {
@@ -304,6 +304,7 @@ fn rows_stored_before_the_journal_are_visible_only_after_lowering_it() {
 
 fn later(store: &StateStore, key: &[u8], seq: u64) -> Result<(), Error> {
     store.write_later(ApplyBatch {
+        history: Vec::new(),
         rows: vec![row(1, key, Some(&seq.to_be_bytes()))],
         journal: vec![event(seq)],
         journal_marks: vec![(seq, [seq as u8; 32])],

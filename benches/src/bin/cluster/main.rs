@@ -11,6 +11,7 @@ mod dial;
 mod etcd;
 mod failover;
 mod grpc;
+mod history;
 mod load;
 mod scale;
 mod scim;
@@ -30,7 +31,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// Compares the brokers' replicated log with etcd; the last line is `RESULT cluster ...`.
 #[derive(Clone, Debug, Parser)]
 struct Args {
-    /// Number of users in the scale part; groups, segments and connectors are in proportion
+    /// Number of users in the scale part; groups, segments and connectors are in proportion. Also the number of events in the history part
     #[arg(long, default_value_t = 1_000_000)]
     scale: usize,
     /// Run only these parts; the RESULT line then has only their keys
@@ -63,6 +64,7 @@ struct Args {
 enum Part {
     Commits,
     Failover,
+    History,
     Scale,
 }
 
@@ -140,6 +142,9 @@ fn measure(args: &Args) -> anyhow::Result<ExitCode> {
         for (key, preset) in [("failover_max_ms", "lan"), ("failover_wan_max_ms", "wan")] {
             findings.part(key, |findings| failover::run(&bin, &runtime, preset, args.kills, key, findings));
         }
+    }
+    if wanted(Part::History) {
+        findings.part("history", |findings| history::run(&bin, &runtime, args.scale, findings));
     }
     if wanted(Part::Scale) {
         findings.part("scale", |findings| scale::run(&bin, &runtime, args.scale, args.seed, findings));

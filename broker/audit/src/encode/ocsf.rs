@@ -60,6 +60,15 @@ pub(super) fn event(of: &Entry<'_>, host: &str, record: &Value) -> Value {
         "flow.passed" | "flow.denied" => flow(&mut fields),
         "agent.alert" => alert(of, &mut fields),
         "admin.change" => admin(&mut fields),
+        // User Access Management has room for one user, and requires a field that released CLIs do not verify.
+        "access.change" => {
+            let attributes = json!({
+                "actor": { "user": user(fields.text("/actor"), fields.text("/actor_name")) },
+                "count": fields.number("/count", i64::MAX),
+                "start_time": fields.number("/changed_ms", i64::MAX),
+            });
+            Meaning { reason: fields.text("/direction"), ..logged(BASE_EVENT, (99, kind), attributes) }
+        }
         "enforce.receipt" => receipt(&mut fields),
         "export.gap" => gap(&mut fields),
         "journal.gap" => {

@@ -1,5 +1,7 @@
 //! Fields that a receiver must not get, or only as a pseudonym.
 
+use std::borrow::Cow;
+
 use aws_lc_rs::hmac;
 use selvedge_domain::spec::Receiver;
 use serde_json::Value;
@@ -10,15 +12,21 @@ use crate::journal::samples;
 /// Fields without which a record says nothing.
 const NEEDED: [&str; 1] = ["kind"];
 /// Fields whose content depends on the record.
-const OPEN: [&str; 5] = ["old", "new", "inputs", "candidates", "claims"];
+const OPEN: [&str; 7] = ["old", "new", "added", "removed", "inputs", "candidates", "claims"];
 /// Fields, each with those that identify the same thing in the same way in other records.
-const EQUIVALENTS: [(&str, [&str; 3]); 5] = [
-    ("callers.principal", ["party", "party.principal", "actor"]),
-    ("callers.name", ["party", "party.name", "actor_name"]),
-    ("callers.source", ["party", "party.source", "source"]),
-    ("object_id", ["connector", "agent", "segment"]),
-    ("object_name", ["connector_name", "agent_name", "segment_name"]),
+const EQUIVALENTS: [(&str, &[&str]); 9] = [
+    ("callers.principal", &["party", "party.principal", "actor"]),
+    ("callers.name", &["party", "party.name", "actor_name"]),
+    ("callers.source", &["party", "party.source", "source"]),
+    ("object_id", &["connector", "agent", "segment"]),
+    ("object_name", &["connector_name", "agent_name", "segment_name"]),
+    ("principals.id", &["party", "party.principal", "actor", "changes", "changes.user"]),
+    ("principals.name", &["party", "party.name", "actor_name", "changes", "changes.name"]),
+    ("permits", &["policies"]),
+    ("denies", &["policies"]),
 ];
+/// The same for `access.change` alone: other kinds have a `target` that means something else.
+const ACCESS_EQUIVALENTS: [(&str, &[&str]); 2] = [("target", &["segment_name"]), ("target_id", &["segment"])];
 /// Bytes of a hash that are kept.
 const HASH_BYTES: usize = 16;
 
@@ -48,7 +56,11 @@ impl Redaction {
                     false => Err(Error(format!("`{name}`: no record has a field `{field}`"))),
                 }
             };
-            fields.iter().map(path).collect::<Result<Vec<_>, _>>().map(with_equivalents)
+            fields
+                .iter()
+                .map(path)
+                .collect::<Result<Vec<_>, _>>()
+                .map(|paths| with_elements(with_equivalents(paths, &EQUIVALENTS)))
         };
         let key = hmac::Key::new(hmac::HMAC_SHA256, key);
         Ok(Self { drop: paths("drop", &receiver.drop)?, hash: paths("hash", &receiver.hash)?, key })
@@ -59,10 +71,15 @@ impl Redaction {
     }
 
     pub(super) fn apply(&self, record: &mut Value) {
-        for path in &self.drop {
+        let is_access_change = record["kind"] == "access.change";
+        let [dropped, hashed] = [&self.drop, &self.hash].map(|paths| match is_access_change {
+            true => Cow::Owned(with_equivalents(paths.clone(), &ACCESS_EQUIVALENTS)),
+            false => Cow::Borrowed(&paths[..]),
+        });
+        for path in dropped.iter() {
             at(record, path, &mut |parent, name| drop(parent.remove(name)));
         }
-        for path in &self.hash {
+        for path in hashed.iter() {
             at(record, path, &mut |parent, name| {
                 if let Some(value) = parent.get_mut(name) {
                     self.replace(value);
@@ -86,11 +103,27 @@ impl Redaction {
 }
 
 /// Extends paths to equivalent fields, so that a receiver does not learn there what is hidden from it elsewhere.
-fn with_equivalents(mut paths: Vec<Vec<String>>) -> Vec<Vec<String>> {
-    for (field, equivalents) in EQUIVALENTS {
+fn with_equivalents(mut paths: Vec<Vec<String>>, table: &[(&str, &[&str])]) -> Vec<Vec<String>> {
+    for (field, equivalents) in table {
         let implied: Vec<String> = field.split('.').map(str::to_owned).collect();
         let is_hidden = paths.iter().any(|path| equivalents.contains(&path.join(".").as_str()));
         if is_hidden && !paths.iter().any(|path| implied.starts_with(path)) {
+            paths.push(implied);
+        }
+    }
+    paths
+}
+
+/// Extends paths into `changes.old` and `changes.new` to the elements that are listed instead of long values.
+fn with_elements(mut paths: Vec<Vec<String>>) -> Vec<Vec<String>> {
+    for mut implied in paths.clone() {
+        let [first, side, ..] = &mut implied[..] else { continue };
+        *side = match (first.as_str(), side.as_str()) {
+            ("changes", "old") => "removed".to_owned(),
+            ("changes", "new") => "added".to_owned(),
+            _ => continue,
+        };
+        if !paths.iter().any(|path| implied.starts_with(path)) {
             paths.push(implied);
         }
     }
@@ -167,5 +200,30 @@ mod tests {
             let receiver = Receiver { drop: vec![wrong.to_owned()], ..Receiver::default() };
             assert!(Redaction::new(&receiver, b"").is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn hidden_users_and_applications_stay_hidden_in_changes_of_access() {
+        let hash = ["party.name", "party.principal", "segment_name"].map(str::to_owned).to_vec();
+        let redaction = Redaction::new(&Receiver { hash, ..Receiver::default() }, b"").unwrap();
+        let mut records = [
+            json!({ "party": { "principal": "user/1-2", "name": "ann" }, "segment_name": "crm" }),
+            json!({ "kind": "access.change", "principals": [{ "id": "user/1-2", "name": "ann" }], "target": "crm" }),
+            json!({ "kind": "admin.change", "target": "user/1-2" }),
+        ];
+        records.iter_mut().for_each(|record| redaction.apply(record));
+        let [session, access, admin] = records;
+        let party = &session["party"];
+        assert_eq!(access["principals"], json!([{ "id": party["principal"], "name": party["name"] }]));
+        assert_eq!((&access["target"], &admin["target"]), (&session["segment_name"], &json!("user/1-2")));
+    }
+
+    #[test]
+    fn a_hidden_field_of_a_change_stays_hidden_when_it_is_long() {
+        let drop = ["changes.old", "changes.new.attributes.phone"].map(str::to_owned).to_vec();
+        let added = json!({ "attributes": [{ "phone": "1" }, { "title": "boss" }] });
+        let mut record = json!({ "changes": [{ "added": added, "removed": { "hosts": ["a"] } }] });
+        Redaction::new(&Receiver { drop, ..Receiver::default() }, b"").unwrap().apply(&mut record);
+        assert_eq!(record["changes"], json!([{ "added": { "attributes": [{}, { "title": "boss" }] } }]));
     }
 }

@@ -5,6 +5,7 @@ use serde_json::Value;
 
 use super::Error;
 use crate::journal::KINDS;
+use crate::query::application_in;
 
 /// Kinds that are sent only to receivers that name them: they serve this cluster's own analyses.
 const INTERNAL: [&str; 1] = ["decision.inputs"];
@@ -56,8 +57,10 @@ impl Selection {
     /// Returns true if every record is wanted that a receiver without a filter gets.
     pub(super) fn takes_all(&self) -> bool {
         // A filter that lists every kind of an earlier build stays complete.
-        let is_optional =
-            |kind: &str| INTERNAL.contains(&kind) || matches!(kind, "seal" | "broker.overload" | "availability.change");
+        let is_optional = |kind: &str| {
+            INTERNAL.contains(&kind)
+                || matches!(kind, "seal" | "broker.overload" | "availability.change" | "access.change")
+        };
         !self.reads_fields() && KINDS.iter().all(|kind| is_optional(kind) || self.takes_kind(kind))
     }
 
@@ -69,7 +72,7 @@ impl Selection {
     /// Returns true if a record of a wanted kind is wanted.
     pub(super) fn takes(&self, record: &Value) -> bool {
         let segments = &self.0.segments;
-        let name = record["segment_name"].as_str().unwrap_or_default().to_lowercase();
+        let name = application_in(record).unwrap_or_default().to_lowercase();
         segments.is_empty() || segments.iter().any(|segment| segment.to_lowercase() == name)
     }
 }

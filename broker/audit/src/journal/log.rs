@@ -109,7 +109,7 @@ impl Log {
     }
 
     /// Appends the records of one change, a few at a time so that they leave room for others, and waits until they are durable.
-    pub(crate) async fn append_all(&self, records: &[Record]) -> Result<(), selvedge_storage::Error> {
+    pub async fn append_all(&self, records: &[Record]) -> Result<(), selvedge_storage::Error> {
         const AT_ONCE: usize = 32;
         let written = async {
             for some in records.chunks(AT_ONCE) {

@@ -1,8 +1,9 @@
 //! One record of each kind, to try out receivers with.
 
-use selvedge_api::record::{AvailabilityChange, BrokerOverload, ShedCaller};
+use selvedge_api::record::{AccessChangeRecord, AvailabilityChange, BrokerOverload, NamedPrincipal, ShedCaller};
 use selvedge_domain::Id;
 use selvedge_domain::agent::{self, Alert, AlertKind, Flow, Program, Protocol, Side, Verdict};
+use selvedge_domain::policy::effects::{Certainty, Direction};
 use serde_json::json;
 
 use super::{
@@ -60,6 +61,9 @@ pub fn samples(now_ms: u64) -> Vec<Record> {
             change: text("changed"),
             old,
             new,
+            added: [(text("networks"), vec!["192.0.2.0/24".into()])].into(),
+            removed: [(text("networks"), vec!["198.51.100.0/24".into()])].into(),
+            ..Change::default()
         },
         _ => unreachable!("both are objects"),
     };
@@ -152,6 +156,7 @@ pub fn samples(now_ms: u64) -> Vec<Record> {
             transport: text("tcp"),
             reason: text("no_permit"),
             detail: "posture `laptop`: the client has not reported anything yet".to_owned(),
+            segment: text("0-3"),
             segment_group: text("tests"),
             segment_name: text("test"),
             policies: Vec::new(),
@@ -211,6 +216,24 @@ pub fn samples(now_ms: u64) -> Vec<Record> {
             life_ms: 3_600_000,
             link: text("https://selvedge.invalid/console/requests"),
         })),
+        Record::AccessChange(AccessChangeRecord {
+            direction: Direction::Gain,
+            target_kind: text("application"),
+            target: text("test"),
+            target_id: Some(Id::new(0, 3)),
+            certainty: Certainty::Always,
+            count: 1,
+            principals: vec![NamedPrincipal { id: text("user/0-1"), name: text("test@selvedge.invalid") }],
+            cause: text("policy"),
+            permits: vec![text("test")],
+            denies: vec![text("test")],
+            groups: vec![text("test")],
+            actor: text("token/0-5"),
+            actor_name: text("test"),
+            position,
+            changed_ms: now_ms,
+            incomplete: true,
+        }),
         Record::Strangers(Strangers { prefix: text("192.0.2.0/24"), reason: text("no_knock"), count: 1 }),
         Record::BrokerOverload(BrokerOverload {
             since_ms: now_ms,

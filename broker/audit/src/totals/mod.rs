@@ -4,6 +4,7 @@
 //! **Invariant:** nothing that admits a session waits for them, or fails with them.
 
 mod counts;
+mod names;
 mod outages;
 mod store;
 mod tally;
@@ -23,8 +24,9 @@ use selvedge_storage::audit::{Reader, StreamId, streams};
 
 use crate::Log;
 pub use counts::Counts;
+pub use names::{Names, Uses};
 pub use store::{Progress, Store};
-pub use tally::{CLUSTER, Tally, application};
+pub use tally::{CLUSTER, Tally, application, application_id};
 
 /// Their directory, next to the journal.
 pub const DIR: &str = "audit-totals";

@@ -7,7 +7,9 @@
 //! | `progress` | [`Progress`] |
 //! | `counts`, slot, subject | [`Counts`] |
 //! | `change` or `incident`, time, text | [`Mark`] |
-//! | `use`, principal, application; and `use`, application's subject, principal | [`LastUse`] |
+//! | `use`, principal, `application/ID/name`; and `use`, `application/ID`, principal | [`LastUse`] |
+//! | `use`, principal, application's name | [`LastUse`], written only by earlier releases |
+//! | `use`, `Segment/name`, principal | [`LastUse`] of any application with that name, which earlier releases read |
 //! | `login`, principal | the time of the last sign-in |
 //! | `status`, user's ID or name, time, change | [`StatusChange`] |
 
@@ -18,13 +20,14 @@ use std::path::Path;
 
 use selvedge_api::activity::Mark;
 use selvedge_api::review::{LastUse, StatusChange};
+use selvedge_domain::Id;
 use selvedge_storage::Error;
 use selvedge_storage::engine::small::Small;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{Counts, DAY_MS, SLOT_MS, Tally, application};
+use super::{Counts, DAY_MS, Names, SLOT_MS, Tally, Uses, application, application_id};
 
 const COUNTS_KEPT_MS: u64 = 31 * DAY_MS;
 /// Long enough for a yearly review.
@@ -68,10 +71,10 @@ impl Store {
             counts.add(&self.read(&key)?);
             rows.push((key, json!(counts)));
         }
-        for ((principal, name), last) in tally.uses {
-            let key = format!("use\n{principal}\n{name}");
+        for ((subject, other), last) in tally.uses {
+            let key = format!("use\n{subject}\n{other}");
             if last.at_ms >= self.read::<LastUse>(&key)?.at_ms {
-                rows.extend([key, format!("use\n{}\n{principal}", application(&name))].map(|key| (key, json!(last))));
+                rows.push((key, json!(last)));
             }
         }
         for (principal, at_ms) in tally.sign_ins {
@@ -127,6 +130,22 @@ impl Store {
         Ok(sum)
     }
 
+    /// The same for an application, with the counts that earlier releases kept under its names.
+    pub fn counts_of_application(&self, id: Id, names: &Names, span_ms: Range<u64>) -> Result<Counts, Error> {
+        let mut sum = self.counts(&application_id(id), span_ms.clone())?;
+        for name in names.of(id) {
+            for slot_ms in span_ms.clone().step_by(SLOT_MS as usize) {
+                let counts: Counts = self.read(&(at("counts", slot_ms) + &application(name)))?;
+                // The demo's made-up week precedes its applications.
+                let at_ms = if counts.synthetic { u64::MAX } else { slot_ms.saturating_add(SLOT_MS - 1) };
+                if names.holder(name, at_ms) == Some(id) {
+                    sum.add(&counts);
+                }
+            }
+        }
+        Ok(sum)
+    }
+
     /// The first changes and incidents in a span of time.
     pub fn marks(&self, span_ms: Range<u64>, is_wanted: impl Fn(&Mark) -> bool) -> Result<Vec<Mark>, Error> {
         let mut marks = Vec::new();
@@ -142,9 +161,29 @@ impl Store {
         Ok(marks)
     }
 
-    /// The last sessions of a principal by application, or of an application's subject by principal.
+    /// The last sessions of a subject as they are stored. [`Names::of_principal`] reads those of a principal.
     pub fn uses(&self, subject: &str) -> Result<BTreeMap<String, LastUse>, Error> {
         self.under(&format!("use\n{subject}"), |_| true)
+    }
+
+    /// The last sessions of an application, with those that earlier releases kept under its names.
+    pub fn uses_of_application(&self, id: Id, names: &Names) -> Result<Uses, Error> {
+        let mut uses = Uses { last: self.uses(&application_id(id))?, ..Uses::default() };
+        for name in names.of(id) {
+            for principal in self.uses(&application(name))?.into_keys() {
+                let Some(last) = self.read::<Option<LastUse>>(&format!("use\n{principal}\n{name}"))? else { continue };
+                if uses.last.get(&principal).is_some_and(|known| known.at_ms > last.at_ms) {
+                    continue;
+                }
+                if names.is_shared(name, last.at_ms) {
+                    uses.ambiguous.insert(name.to_owned());
+                }
+                if names.holder(name, last.at_ms) == Some(id) {
+                    uses.add(principal, last);
+                }
+            }
+        }
+        Ok(uses)
     }
 
     /// The time of each user's last sign-in or session, by principal.

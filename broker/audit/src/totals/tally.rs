@@ -12,7 +12,12 @@ use crate::{About, AdminChange, Record, SessionClose, Setup};
 /// The subject under which everything is counted.
 pub const CLUSTER: &str = "cluster";
 
-/// The subject of an application. Denials have only its name.
+/// The subject of an application, by ID.
+pub fn application_id(id: impl std::fmt::Display) -> String {
+    format!("application/{id}")
+}
+
+/// The subject of an application by name: in requests, and in the totals and denials of earlier releases.
 pub fn application(name: &str) -> String {
     format!("Segment/{}", name.to_lowercase())
 }
@@ -22,7 +27,7 @@ pub fn application(name: &str) -> String {
 pub struct Tally {
     /// By start of the slot, and subject.
     pub(super) counts: BTreeMap<(u64, String), Counts>,
-    /// By principal, and name of the application.
+    /// By the two parts of their keys in the store.
     pub(super) uses: BTreeMap<(String, String), LastUse>,
     /// The time of the last sign-in, by principal.
     pub(super) sign_ins: BTreeMap<String, u64>,
@@ -34,11 +39,11 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Counts something for the cluster, a principal, an application's name and a connector's ID. The last two may be empty.
-    pub fn count(&mut self, at_ms: u64, [principal, segment, connector]: [&str; 3], counts: &Counts) {
+    /// Counts something for the cluster, a principal, an application's subject and a connector's ID. The last two may be empty.
+    pub fn count(&mut self, at_ms: u64, [principal, application, connector]: [&str; 3], counts: &Counts) {
         let subjects =
-            [CLUSTER.to_owned(), principal.to_owned(), application(segment), format!("connector/{connector}")];
-        for subject in subjects.into_iter().filter(|subject| !subject.ends_with('/')) {
+            [CLUSTER.to_owned(), principal.to_owned(), application.to_owned(), format!("connector/{connector}")];
+        for subject in subjects.into_iter().filter(|subject| !subject.is_empty() && !subject.ends_with('/')) {
             self.counts.entry((at_ms - at_ms % SLOT_MS, subject)).or_default().add(counts);
         }
     }
@@ -77,7 +82,11 @@ impl Tally {
             Record::SessionDenied(denied) => {
                 let failures = u64::from(is_failure(&denied.reason));
                 let counts = Counts { denials: 1 - failures, failures, ..none };
-                self.count(at_ms, [&denied.party.principal, &denied.segment_name, ""], &counts);
+                let subject = match denied.segment.as_str() {
+                    "" => application(&denied.segment_name),
+                    id => application_id(id),
+                };
+                self.count(at_ms, [&denied.party.principal, &subject, ""], &counts);
             }
             // The second record of a series repeats the attempt of the first.
             Record::SessionDenials(series) => {
@@ -96,19 +105,19 @@ impl Tally {
     }
 
     fn opened(&mut self, at_ms: u64, about: &About) {
-        self.count(at_ms, subjects(about), &Counts { sessions: 1, ..Counts::default() });
+        self.count_session(at_ms, about, &Counts { sessions: 1, ..Counts::default() });
     }
 
     fn closed(&mut self, at_ms: u64, close: &SessionClose) {
         let Some(about) = &close.about else { return };
         let has_failed = is_failure(&close.why);
         if has_failed {
-            self.count(at_ms, subjects(about), &Counts { failures: 1, ..Counts::default() });
+            self.count_session(at_ms, about, &Counts { failures: 1, ..Counts::default() });
         }
         let Setup { decide_us, connector_us, client_us, answer_us } = close.setup;
         if !has_failed && connector_us.or(answer_us).is_some() {
             let took_us = [decide_us, connector_us, client_us, answer_us].into_iter().flatten().sum();
-            self.count(about.started_ms, subjects(about), &Counts::of_setup(took_us));
+            self.count_session(about.started_ms, about, &Counts::of_setup(took_us));
         }
         // On a spare hop, the first bytes are sent before the connector answers.
         let may_have_arrived = close.up_bytes > 0 && matches!(close.why.as_str(), "unavailable" | "dial_timeout");
@@ -117,10 +126,22 @@ impl Tally {
         }
     }
 
+    fn count_session(&mut self, at_ms: u64, about: &About, counts: &Counts) {
+        self.count(at_ms, [&about.party.principal, &application_id(&about.segment), &about.connector], counts);
+    }
+
     fn used(&mut self, at_ms: u64, about: &About, end: &str) {
-        let last = self.uses.entry((about.party.principal.clone(), about.segment_name.to_lowercase())).or_default();
-        if at_ms >= last.at_ms {
-            *last = LastUse { at_ms, end: end.to_owned() };
+        let (principal, subject) = (&about.party.principal, application_id(&about.segment));
+        for key in [
+            (principal.clone(), format!("{subject}/{}", about.segment_name.to_lowercase())),
+            (subject, principal.clone()),
+            // For the reviews of an earlier release, if the broker is rolled back to one.
+            (application(&about.segment_name), principal.clone()),
+        ] {
+            let last = self.uses.entry(key).or_default();
+            if at_ms >= last.at_ms {
+                *last = LastUse { at_ms, end: end.to_owned() };
+            }
         }
     }
 
@@ -139,13 +160,15 @@ impl Tally {
         {
             let more = if others.is_empty() { "" } else { " and other objects" };
             let text = format!("{actor_name} {} {} {}{more}", first.change, first.kind, first.name);
-            let about = objects.iter().map(|it| format!("{}/{}", it.kind, it.name.to_lowercase())).collect();
+            let names = objects.iter().map(|it| format!("{}/{}", it.kind, it.name.to_lowercase()));
+            let ids = objects.iter().filter(|it| it.kind == "Segment").map(|it| application_id(&it.id));
+            let about = names.chain(ids).collect();
             self.marks.push(Mark { at_ms, incident: false, text, about });
         }
         if !target.starts_with("user/") {
             return;
         }
-        let user = changes.iter().find(|it| it.kind == "user");
+        let user = changes.iter().find(|it| it.kind == "user" && !it.continued);
         if record.part.is_some() && user.is_none() {
             return;
         }
@@ -184,8 +207,4 @@ impl Tally {
         }
         self.changes.push(status(&name, change));
     }
-}
-
-fn subjects(about: &About) -> [&str; 3] {
-    [&about.party.principal, &about.segment_name, &about.connector]
 }

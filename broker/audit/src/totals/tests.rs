@@ -1,5 +1,12 @@
 use std::path::Path;
 
+use selvedge_api::review::LastUse;
+use selvedge_domain::command::Apply;
+use selvedge_domain::rows::Segment;
+use selvedge_domain::spec::{Edit, Kind};
+use selvedge_domain::state::IndexKey;
+use selvedge_domain::testing::{Replica, apply, group_objects, segment};
+use selvedge_domain::{Body, Id};
 use selvedge_storage::audit::{Journal, Options};
 
 use super::*;
@@ -32,7 +39,7 @@ fn each_record_is_counted_once_across_restarts_and_totals_outlast_the_journal_un
     let totals = boot(dir.path(), 1, NOW_MS);
     write(&totals, &["session.open", "session.move", "session.close"]);
     assert_eq!(
-        [CLUSTER, "Segment/test", "connector/0-4", "user/0-1", "user/0-2"].map(|it| sessions(&totals, it)),
+        [CLUSTER, "application/0-3", "connector/0-4", "user/0-1", "user/0-2"].map(|it| sessions(&totals, it)),
         [1, 1, 1, 1, 0]
     );
     write(&totals, &["session.open"]);
@@ -43,7 +50,7 @@ fn each_record_is_counted_once_across_restarts_and_totals_outlast_the_journal_un
         let totals = boot(dir.path(), days, NOW_MS + days * DAY_MS);
         totals.expire(totals.log.now_ms()).unwrap();
         let uses = |subject| counted(&totals).uses(subject).unwrap().len();
-        assert_eq!((sessions(&totals, CLUSTER), uses("user/0-1"), uses("Segment/test")), kept, "{days}");
+        assert_eq!((sessions(&totals, CLUSTER), uses("user/0-1"), uses("application/0-3")), kept, "{days}");
     }
 }
 
@@ -133,4 +140,56 @@ fn exported_totals_can_be_imported() {
     new.import(lines.as_slice()).unwrap();
     assert_eq!(new.progress().unwrap(), progress);
     assert_eq!(new.marks(0..10, |_| true).unwrap().len(), 1);
+}
+
+#[test]
+fn totals_that_were_kept_by_name_count_for_the_application_that_had_the_name() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(dir.path()).unwrap();
+    let stored_by_release = |user: &str, at_ms: u64| {
+        let last = serde_json::json!({ "at_ms": at_ms, "end": "ended" });
+        let counts = format!("counts\n{:016x}\nSegment/wiki", at_ms - at_ms % SLOT_MS);
+        for row in [
+            serde_json::json!([format!("use\n{user}\nwiki"), last]),
+            serde_json::json!([format!("use\nSegment/wiki\n{user}"), last]),
+            serde_json::json!([counts, { "sessions": 1 }]),
+        ] {
+            store.import(row.to_string().as_bytes()).unwrap();
+        }
+    };
+    let mut replica = Replica::new();
+    replica.done(replica.owner(), apply(group_objects()));
+    let create = |replica: &mut Replica, host: &str| -> Id {
+        replica.done(replica.owner(), apply(vec![segment("wiki", host, "443")]));
+        replica.state.find::<Segment>(IndexKey::name("wiki")).unwrap().id()
+    };
+    let old = create(&mut replica, "old.a.test");
+    let begun_ms = replica.now_ms;
+    stored_by_release("user/1-1", begun_ms);
+    replica.now_ms += SLOT_MS;
+    let edits = vec![Edit::rename(Kind::Segment, "wiki", "legacy")];
+    replica.done(replica.owner(), Body::Apply(Apply { edits, ..Apply::default() }));
+    let new = create(&mut replica, "new.a.test");
+    let names = Names::new(&replica.state);
+    let summary = |uses: Uses| (Vec::from_iter(uses.last.into_keys()).join(" "), uses.ambiguous.len());
+    let of = |id| summary(store.uses_of_application(id, &names).unwrap());
+    assert_eq!([of(old), of(new)], [("user/1-1".to_owned(), 0), (String::new(), 0)]);
+    assert_eq!(summary(names.of_principal(store.uses("user/1-1").unwrap())), ("legacy".to_owned(), 0));
+    let first_ms = begun_ms - begun_ms % SLOT_MS;
+    let sessions = |id| store.counts_of_application(id, &names, first_ms..first_ms + DAY_MS).unwrap().sessions;
+    assert_eq!([sessions(old), sessions(new)], [1, 0]);
+    let answered = [("user/1-1".to_owned(), LastUse { at_ms: begun_ms, end: String::new() })].into();
+    assert_eq!(summary(names.correct_application(new, answered)), (String::new(), 1));
+
+    // A later session of the same user does not displace the one without an ID.
+    let mut close = serde_json::json!(samples(0).iter().find(|record| record.kind() == "session.close"));
+    (close["segment"], close["segment_name"]) = (new.to_string().into(), "wiki".into());
+    close["party"]["principal"] = "user/1-1".into();
+    let mut tally = Tally::default();
+    tally.add_stored(replica.now_ms, close.to_string().as_bytes());
+    store.add(tally, &Progress::default()).unwrap();
+    assert_eq!([of(old), of(new)], [("user/1-1".to_owned(), 0), ("user/1-1".to_owned(), 0)]);
+
+    stored_by_release("user/1-2", replica.now_ms);
+    assert_eq!([of(old), of(new)], [("user/1-1".to_owned(), 1), ("user/1-1 user/1-2".to_owned(), 1)]);
 }

@@ -16,13 +16,14 @@ pub(super) const PERIODS: [(&str, &str, u64); 4] = [
     ("month", "30d", 720 * HOUR_MS),
 ];
 /// Kinds of records to choose from: parameters of the search, and what they are called.
-pub(super) const KINDS: [(&str, &str); 7] = [
+pub(super) const KINDS: [(&str, &str); 8] = [
     ("", "All events"),
     ("verdict=denied", "Denials"),
     ("verdict=failed", "Failed connections"),
     ("kind=session.open", "Sessions opened"),
     ("kind=session.close", "Sessions closed"),
     ("kind=admin.change", "Admin changes"),
+    ("kind=access.change", "Access gained or lost"),
     ("kind=availability.change", "Outages and recoveries"),
 ];
 

@@ -140,6 +140,7 @@ const SEGMENT: Layout = &[
                 Text,
                 "Stay reachable without a quorum, such as for 8h. Revocations can take as long. Default: off",
             ),
+            optional("notify_owners", "Mail the owners when somebody gains or loses access", Flag, ""),
             optional("inclusive", "Also match broader applications for these hosts", Flag, ""),
             optional("internet", "Internet destinations (egress)", Flag, "For workloads behind gateways"),
         ],

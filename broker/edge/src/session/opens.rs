@@ -470,6 +470,7 @@ impl<'a> Denial<'a> {
             transport: transport.to_owned(),
             reason: reason.to_owned(),
             detail: String::new(),
+            segment: segment.as_ref().map(|segment| segment.id().to_string()).unwrap_or_default(),
             segment_name: verdict.and_then(|v| v.matched.first()).map(|m| m.name.clone()).unwrap_or_default(),
             segment_group: segment.map(|segment| group_of(state, &segment)).unwrap_or_default(),
             policies: verdict.map(policies_of).unwrap_or_default(),
@@ -599,6 +600,7 @@ impl Edge {
             Ok(_) => "the client is too old for offline access",
         };
         let record = Denied {
+            segment: segment.id.map(|id| id.to_string()).unwrap_or_default(),
             segment_name: segment.name,
             detail: detail.to_owned(),
             ..denial.record(&state, Denied::NO_QUORUM, None)

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use selvedge_broker_audit::totals::Totals;
 use selvedge_broker_core::issuer::{Issuer, Seal};
+use selvedge_cluster::restore::Following;
 use selvedge_domain::rows::Broker;
 use selvedge_proto::text_file;
 use serde::{Deserialize, Serialize};
@@ -18,6 +19,8 @@ use crate::JobsContext;
 
 /// The entry with the cluster's state.
 pub const SNAPSHOT: &str = "state.snapshot";
+/// The entry with the old values of rows, from which earlier states are rebuilt.
+pub const HISTORY: &str = "history";
 /// The entry with the totals behind charts and access reviews.
 pub const TOTALS: &str = "totals.jsonl";
 /// The entry with the broker's configuration.
@@ -49,6 +52,12 @@ pub struct Unpacked {
     pub dir: PathBuf,
     /// Its description.
     pub manifest: Manifest,
+    /// The changes to replay after it.
+    pub following: Following,
+    /// If an earlier state is restored: what leads to the newest one, whose revocations count.
+    pub newest: Option<Box<Unpacked>>,
+    /// Stored files that could not be used, in words.
+    pub problems: Vec<String>,
 }
 
 impl Unpacked {
@@ -58,7 +67,14 @@ impl Unpacked {
         archive::extract(BufReader::new(File::open(file).map_err(Error::Read)?), &key, dir)?;
         let manifest = fs::read(dir.join(MANIFEST)).map_err(Error::Read)?;
         let manifest = serde_json::from_slice(&manifest).map_err(|_| Error::Damaged)?;
-        Ok(Self { file: file.to_owned(), dir: dir.to_owned(), manifest })
+        Ok(Self {
+            file: file.to_owned(),
+            dir: dir.to_owned(),
+            manifest,
+            following: Following::default(),
+            newest: None,
+            problems: Vec::new(),
+        })
     }
 
     /// Opens the sealed entries.
@@ -89,6 +105,7 @@ pub(super) fn pack(context: &JobsContext, backups: &Backups, key: &PublicKey, ti
             Ok(false)
         }
     };
+    add_optional(HISTORY, "the history".to_owned(), export_history(context, &staging.join(HISTORY)))?;
     add_optional(TOTALS, totals_of(&source.broker), export_totals(&context.totals, &staging.join(TOTALS)))?;
     add_optional(SECRETS, "the key to stored secrets".to_owned(), File::open(source.node_dir.join(SECRETS)))?;
     add_optional(CONFIG, "the configuration".to_owned(), export_config(source, &staging.join(CONFIG)))?;
@@ -133,6 +150,11 @@ pub(super) fn export_config(source: &Source, path: &Path) -> io::Result<File> {
         }
     }
     create_private(path)?.write_all(settings.to_string().as_bytes())?;
+    File::open(path)
+}
+
+fn export_history(context: &JobsContext, path: &Path) -> io::Result<File> {
+    context.cluster.export_history(BufWriter::new(create_private(path)?))?;
     File::open(path)
 }
 

@@ -9,8 +9,11 @@
 
 mod archive;
 mod contents;
+mod fetch;
 mod key;
 mod mount;
+mod names;
+mod pieces;
 mod report;
 mod retention;
 mod storage;
@@ -22,20 +25,22 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use jiff::Timestamp;
 use parking_lot::Mutex;
 use selvedge_api::backups::BackupFile;
 use selvedge_broker_audit::{AdminChange, clipped};
 use selvedge_broker_core::background;
 use selvedge_broker_core::issuer::Seal;
-use selvedge_domain::{State, rolled_back};
+use selvedge_cluster::piece::Cursor;
+use selvedge_domain::{Feature, State, rolled_back};
 use selvedge_proto::jobs;
 use selvedge_storage::room::Usage;
 use tokio::fs;
 
 use crate::JobsContext;
-pub use contents::{CONFIG, Manifest, SNAPSHOT, TOTALS, Unpacked};
+pub use contents::{CONFIG, HISTORY, Manifest, SNAPSHOT, TOTALS, Unpacked};
+pub use fetch::{Wanted, fetch, has_later_changes};
 pub use key::{PublicKey, RecoveryKey};
+pub use pieces::{store_changes, store_last_changes};
 use report::{Known, Report};
 pub use storage::{Bucket, Storage};
 
@@ -46,7 +51,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// The snapshot, the encrypted file and its stored copy can be on one disk.
 const COPIES_MAX: u64 = 3;
-const EXTENSION: &str = ".backup";
 
 /// Why a backup cannot be written or read.
 #[derive(Debug, thiserror::Error)]
@@ -79,6 +83,21 @@ pub enum Error {
     /// The backup cannot be read.
     #[error(transparent)]
     Read(io::Error),
+    /// The storage has nothing to begin with. Has the reasons for the files that were tried.
+    #[error("found no usable `.backup` file{0}")]
+    NoBackup(String),
+    /// Every backup is later than the time to restore.
+    #[error("no backup is as old as `--until`: the oldest is from {}", selvedge_domain::end_date::text(*.0))]
+    TooNew(u64),
+    /// The key may have been stolen, with the CA of the backups that it opens.
+    #[error("`{0}` is newer, and needs another recovery key: use that key, or name an older backup file")]
+    KeyReplaced(String),
+    /// A copy of the cluster ran next to the original.
+    #[error(
+        "the storage has changes of two clusters that ran at the same time, as after a rehearsal: name the backup file to \
+         begin with, and pass `--until now`"
+    )]
+    TwoEpochs,
     /// The key's file has other contents.
     #[error("`{}` is not a recovery key: use the file that `selvedge setup` or `selvedge backup init` wrote", .0.display())]
     NotAKey(PathBuf),
@@ -180,6 +199,8 @@ pub struct Backups {
     started: Instant,
     known: Mutex<Known>,
     writing: tokio::sync::Mutex<()>,
+    /// Locked while a piece is being stored.
+    piece_stored_at: tokio::sync::Mutex<Instant>,
     /// Outlives the job, which starts afresh after each loss of the lease.
     last_check: Mutex<Option<Check>>,
 }
@@ -194,8 +215,8 @@ struct Check {
 impl Backups {
     fn new(source: Source, cluster_id: [u8; 16], node: u64) -> Self {
         let broker = source.broker.replace(|c: char| !c.is_ascii_alphanumeric() && !"-.".contains(c), "_");
-        let prefix = format!("selvedge-{}-{broker}-", hex::encode(&cluster_id[..4]));
-        let suffix = format!("-{node}{EXTENSION}");
+        let prefix = format!("{}{broker}-", names::cluster_prefix(&hex::encode(cluster_id)));
+        let suffix = format!("-{node}{}", names::BACKUP);
         Self {
             source,
             prefix,
@@ -203,6 +224,7 @@ impl Backups {
             started: Instant::now(),
             known: Mutex::default(),
             writing: tokio::sync::Mutex::new(()),
+            piece_stored_at: tokio::sync::Mutex::new(Instant::now()),
             last_check: Mutex::default(),
         }
     }
@@ -237,7 +259,8 @@ impl Backups {
             }
             Err(Error::NoKey) => false,
             key => {
-                known.failure = key.err().map(|error| error.to_string()).or(known.failure);
+                known.failure =
+                    key.err().map(|error| error.to_string()).or(known.failure).or(known.changes_failure.take());
                 true
             }
         };
@@ -248,17 +271,8 @@ impl Backups {
 
     /// Asks the storage. Oldest first.
     pub async fn list(&self) -> Result<Vec<BackupFile>, Error> {
+        self.prepare_storage().await?;
         let storage = self.source.storage();
-        if let (None, Storage::Directory(dir)) = (&self.source.settings.to, &storage) {
-            fs::create_dir_all(dir).await.map_err(Error::file("create", dir))?;
-        }
-        if let Some(Storage::Directory(dir)) = self.source.settings.to.clone() {
-            let node_dir = self.source.node_dir.clone();
-            let checked = tokio::task::spawn_blocking(move || mount::check(&dir, &node_dir)).await;
-            checked
-                .unwrap_or_else(|error| Err(io::Error::other(error)))
-                .map_err(Error::access("list", storage.to_string()))?;
-        }
         let mut files = Vec::new();
         for (name, bytes) in storage.list(&self.prefix).await.map_err(Error::access("list", storage.to_string()))? {
             files.extend(self.time_in(&name).map(|time_ms| self.file(time_ms, bytes)));
@@ -304,6 +318,16 @@ impl Backups {
         work.await.map_err(io::Error::other).map_err(interrupted)?
     }
 
+    /// Creates the default directory, or checks that a configured one is mounted.
+    async fn prepare_storage(&self) -> Result<(), Error> {
+        let Storage::Directory(dir) = self.source.storage() else { return Ok(()) };
+        if self.source.settings.to.is_none() {
+            return fs::create_dir_all(&dir).await.map_err(Error::file("create", &dir));
+        }
+        let (failed, node_dir) = (Error::file("list", &dir), self.source.node_dir.clone());
+        pieces::blocking(move || mount::check(&dir, &node_dir)).await.map_err(failed)
+    }
+
     async fn run(self: Arc<Self>, context: Arc<JobsContext>) {
         loop {
             jobs::pause(POLL_INTERVAL).await;
@@ -321,6 +345,7 @@ impl Backups {
                 self.audit(&context, &self.location(), "failed").await;
             }
             *self.last_check.lock() = Some(Check { at: Instant::now(), ca_revision: revision, has_failed: is_failing });
+            self.delete_old_pieces(context.cluster.node()).await;
         }
     }
 
@@ -333,7 +358,8 @@ impl Backups {
         let changed = context.cluster.state().ca().filter(|ca| ca.revision > 1 && ca.changed_ms <= now_ms);
         let lacks_ca =
             changed.is_some_and(|ca| !files.iter().any(|file| (ca.changed_ms..=now_ms).contains(&file.time_ms)));
-        has_failed || lacks_ca || retention::is_due(&times_of(&files), now_ms, self.interval_ms())
+        let lacks_base = context.cluster.state().supports(Feature::History) && self.cursor().is_none();
+        has_failed || lacks_ca || lacks_base || retention::is_due(&times_of(&files), now_ms, self.interval_ms())
     }
 
     /// Records a backup that the broker started by itself.
@@ -362,7 +388,7 @@ impl Backups {
         let time_ms = context.cluster.now_ms();
         let revision = context.cluster.state().ca_revision();
         let key = self.load_key(&context.cluster.state())?;
-        save_state(context, &staging).await.map_err(Error::file("save the state in", &staging))?;
+        let cursor = save_state(context, &staging).await.map_err(Error::file("save the state in", &staging))?;
         let this = self.clone();
         let shared = context.clone();
         let packed = tokio::task::spawn_blocking(move || contents::pack(&shared, &this, &key, time_ms)).await;
@@ -373,10 +399,12 @@ impl Backups {
         }
 
         let storage = self.source.storage();
-        let partial = format!("{}new{}.partial", self.prefix, self.suffix);
-        let stored = storage.put(&path, &self.name(time_ms), &partial).await;
+        let stored = storage.put(&path, &self.name(time_ms), &self.partial_name()).await;
         let file = self.file(time_ms, stored.map_err(Error::access("write to", storage.to_string()))?);
         self.known.lock().files.push(file.clone());
+        if self.cursor().is_none() {
+            self.set_cursor(cursor).await?;
+        }
         let times_ms = times_of(&earlier);
         for old_ms in retention::expired(&times_ms, time_ms, self.interval_ms(), self.source.settings.keep) {
             if let Err(error) = storage.delete(&self.name(*old_ms)).await {
@@ -396,16 +424,16 @@ impl Backups {
         BackupFile { broker: self.source.broker.clone(), location, time_ms, bytes }
     }
 
-    /// Without colons, which `scp` and Windows shares take for something else.
     fn name(&self, time_ms: u64) -> String {
-        let time = Timestamp::from_millisecond(time_ms as i64).unwrap_or(Timestamp::MAX);
-        format!("{}{time:.3}{}", self.prefix, self.suffix).replace(':', "_")
+        format!("{}{}{}", self.prefix, names::time_text(time_ms), self.suffix)
+    }
+
+    fn partial_name(&self) -> String {
+        format!("{}new{}.partial", self.prefix, self.suffix)
     }
 
     fn time_in(&self, name: &str) -> Option<u64> {
-        let text = name.strip_prefix(self.prefix.as_str())?.strip_suffix(self.suffix.as_str())?;
-        let time: Timestamp = text.replace('_', ":").parse().ok()?;
-        u64::try_from(time.as_millisecond()).ok().filter(|time_ms| self.name(*time_ms) == name)
+        names::backup_time_ms(name).filter(|time_ms| self.name(*time_ms) == name)
     }
 }
 
@@ -418,8 +446,9 @@ fn times_of(files: &[BackupFile]) -> Vec<u64> {
 }
 
 /// Saves a snapshot with every change that has been acknowledged so far.
-async fn save_state(context: &JobsContext, dir: &Path) -> io::Result<()> {
+async fn save_state(context: &JobsContext, dir: &Path) -> io::Result<Cursor> {
     context.newest().await.map_err(|problem| io::Error::other(problem.detail.to_string()))?;
     fs::create_dir(dir).await?;
-    context.cluster.save_snapshot(dir.join(SNAPSHOT)).await.map(drop).map_err(io::Error::other)
+    let head = context.cluster.save_snapshot(dir.join(SNAPSHOT)).await.map_err(io::Error::other)?;
+    Ok(Cursor { index: head.index, position: head.position, history: head.history })
 }

@@ -14,6 +14,7 @@ use super::Source;
 const SETUP_GRACE: Duration = Duration::from_secs(4 * 3_600);
 const MINUTE_MS: u64 = 60_000;
 const LAST_BACKUP: &str = "selvedge_backup_last_timestamp_seconds";
+const LAST_CHANGES: &str = "selvedge_backup_changes_timestamp_seconds";
 const FAILING: &str = "selvedge_backup_failing";
 
 pub(super) fn describe_metrics() {
@@ -21,6 +22,11 @@ pub(super) fn describe_metrics() {
         LAST_BACKUP,
         metrics::Unit::Seconds,
         "Unix time of this broker's newest backup; 0 for none"
+    );
+    metrics::describe_gauge!(
+        LAST_CHANGES,
+        metrics::Unit::Seconds,
+        "Unix time up to which this broker has backed up all changes"
     );
     metrics::describe_gauge!(FAILING, "1 if this broker's latest attempt to write a backup failed");
 }
@@ -34,6 +40,12 @@ pub(super) struct Known {
     pub exposed_key: Option<PathBuf>,
     /// Why the last attempt failed.
     pub failure: Option<String>,
+    /// The time up to which all changes are stored; 0 if it is not known.
+    pub changes_ms: u64,
+    /// Why the latest pieces were not stored.
+    pub changes_failure: Option<String>,
+    /// Older pieces have been deleted.
+    pub pieces_since_ms: u64,
 }
 
 pub struct Report {
@@ -57,7 +69,8 @@ impl Known {
     pub(super) fn publish_metrics(&self) {
         let last_ms = self.files.iter().map(|file| file.time_ms).max().unwrap_or(0);
         metrics::gauge!(LAST_BACKUP).set(Duration::from_millis(last_ms).as_secs_f64());
-        metrics::gauge!(FAILING).set(u8::from(self.failure.is_some()));
+        metrics::gauge!(LAST_CHANGES).set(Duration::from_millis(self.changes_ms.max(last_ms)).as_secs_f64());
+        metrics::gauge!(FAILING).set(u8::from(self.failure.is_some() || self.changes_failure.is_some()));
     }
 
     pub(super) fn report(&self, source: &Source, has_key: bool, now_ms: u64, uptime: Duration) -> Report {

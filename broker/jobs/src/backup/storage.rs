@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
+use futures::StreamExt as _;
+use futures::future::join_all;
 use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use object_store::buffered::BufWriter;
 use object_store::path::Path as Key;
@@ -16,6 +18,7 @@ use tokio::io::AsyncWriteExt as _;
 
 /// The smallest part that S3 accepts, so that slow links finish one before the request times out.
 const PART_BYTES: usize = 5 << 20;
+const DOWNLOADS_MAX: usize = 16;
 const RETRIES_MAX: usize = 2;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -44,6 +47,38 @@ pub struct Bucket {
 }
 
 impl Storage {
+    /// The folder with the pieces of continuous backups.
+    pub(super) fn changes(&self) -> Self {
+        const FOLDER: &str = "changes";
+        match self {
+            Self::Directory(dir) => Self::Directory(dir.join(FOLDER)),
+            Self::Bucket(it) => Self::Bucket(Bucket { prefix: format!("{}/{FOLDER}", it.prefix), ..it.clone() }),
+        }
+    }
+
+    /// Returns a local path for each file, in order. Those in a bucket are downloaded into `dir`.
+    pub(super) async fn get(&self, names: &[String], dir: &Path) -> io::Result<Vec<io::Result<PathBuf>>> {
+        let bucket = match self {
+            Self::Directory(own) => return Ok(names.iter().map(|name| Ok(own.join(name))).collect()),
+            Self::Bucket(bucket) => bucket,
+        };
+        let client = bucket.connect()?;
+        let download = async |name: &String| {
+            let mut chunks = client.get(&bucket.key(name)).await.map_err(io::Error::other)?.into_stream();
+            let path = dir.join(name);
+            let mut file = File::create(&path).await?;
+            while let Some(chunk) = chunks.next().await {
+                file.write_all(&chunk.map_err(io::Error::other)?).await?;
+            }
+            file.flush().await.map(|()| path)
+        };
+        let mut paths = Vec::new();
+        for some in names.chunks(DOWNLOADS_MAX) {
+            paths.extend(join_all(some.iter().map(&download)).await);
+        }
+        Ok(paths)
+    }
+
     /// Names and sizes of the files whose names begin with `prefix`.
     pub async fn list(&self, prefix: &str) -> io::Result<Vec<(String, u64)>> {
         let mut files = Vec::new();

@@ -105,7 +105,13 @@ pub(super) fn examine(context: &JobsContext, state: &State) -> Result<CaStatus, 
     let expiry = health::expiry(ca.signing(), state.version() >= SINCE_VERSION, now_ms);
     let readmit = (compromised.is_some() && state.rows::<Readmission>().any(|row| !row.rejected))
         .then(|| "review the machines that await readmission with `selvedge cluster readmit`".to_owned());
-    status.next = advice(&status).or(expiry.map(|finding| finding.next)).or(readmit);
+    let is_restored = state.cluster().is_some_and(|it| it.held_before_epoch != 0);
+    let restored = (is_restored && status.blocking.iter().any(|it| it.needs_upgrade && !it.connected)).then(|| {
+        "if the restored backup is older than a rotation, the offline machines cannot answer: run `selvedge ca rotate \
+         --root-key FILE --after-restore`; otherwise upgrade or revoke them"
+            .to_owned()
+    });
+    status.next = restored.or_else(|| advice(&status)).or(expiry.map(|finding| finding.next)).or(readmit);
     Ok(status)
 }
 

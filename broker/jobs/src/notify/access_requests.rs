@@ -5,10 +5,10 @@
 use std::collections::BTreeSet;
 
 use selvedge_broker_audit::chat::without_links;
-use selvedge_domain::State;
 use selvedge_domain::rows::{AccessRequest, Answer, Channel, Segment, User};
 use selvedge_domain::state::{Table, TableSnapshot};
 use selvedge_domain::words::span;
+use selvedge_domain::{Id, State};
 
 use super::{Address, Link, Message, address_of, console_url, has_mail, is_leader, mail};
 use crate::JobsContext;
@@ -78,7 +78,9 @@ fn announcement(state: &State, request: &AccessRequest, url: &str) -> Option<(Ve
         Answer::Ended => return None,
     };
     let (to, reason, label) = match request.answer() {
-        Answer::Open => (approvers(state, &state.by_id(request.segment?)?, &user), &request.reason, "Approve or deny"),
+        Answer::Open => {
+            (recipients(state, &state.by_id(request.segment?)?, user.id), &request.reason, "Approve or deny")
+        }
         _ => (vec![address_of(&user)?], &request.comment, "Your requests"),
     };
     let mut lines = vec![format!("{}.", without_links(&title))];
@@ -87,10 +89,10 @@ fn announcement(state: &State, request: &AccessRequest, url: &str) -> Option<(Ve
 }
 
 /// The application's other owners, or the mail channel's own recipients if none of them has an address.
-fn approvers(state: &State, segment: &Segment, requester: &User) -> Vec<Address> {
+pub(super) fn recipients(state: &State, segment: &Segment, requester: Option<Id>) -> Vec<Address> {
     let groups = segment.owners.iter().filter_map(|owner| state.owner(owner)).filter(|group| !group.disabled);
     let owners = groups.flat_map(|group| state.members_of(&group));
-    let others = owners.filter(|owner| owner.is_enabled() && owner.id != requester.id);
+    let others = owners.filter(|owner| owner.is_enabled() && owner.id != requester);
     let mut addresses: BTreeSet<Address> = others.filter_map(|owner| address_of(&owner)).take(APPROVERS_MAX).collect();
     if addresses.is_empty() {
         let fallback = state.rows::<Channel>().flat_map(|row| row.spec.to);

@@ -6,6 +6,7 @@
 //! **Invariant:** only a test waits for a channel on behalf of a request, and no channel waits for another.
 //! **Invariant:** no error contains a URL, a password or the body of an HTTP response.
 
+mod access_changes;
 mod access_requests;
 mod destination;
 mod error;
@@ -31,6 +32,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use crate::JobsContext;
+pub(crate) use access_changes::tell_owners;
 pub use destination::Destination;
 use destination::Settings;
 pub(crate) use error::{Error, QueueError};

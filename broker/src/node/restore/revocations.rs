@@ -3,16 +3,11 @@
 
 use std::fs::File;
 use std::io::BufRead as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use selvedge_api::revocations::{Deleted, SavedChange, SavedEvent, SavedRecord, SavedRow};
 use selvedge_cluster::restore::read_directory;
-use selvedge_domain::audit::{Change, lost};
-use selvedge_domain::command::{Disabled, Subject};
-use selvedge_domain::decide::{Beyond, LaterPeople};
-use selvedge_domain::rows::EnrolKind;
-use selvedge_domain::{Id, State};
-use serde::Deserialize as _;
+use selvedge_domain::State;
+use selvedge_domain::evidence::Evidence;
 use serde_json::Value;
 
 use super::Error;
@@ -20,25 +15,10 @@ use super::Error;
 /// Maximum size of a line in bytes; no event or record is longer.
 const LINE_BYTES_MAX: usize = 16 << 20;
 
-/// Adds the revocations that some paths have beyond a state.
-pub(super) fn merge(paths: &[PathBuf], state: &State, beyond: &mut Beyond) -> Result<(), Error> {
-    let mut people = LaterPeople::default();
-    paths.iter().try_for_each(|path| read(path, state, beyond, &mut people))?;
-    people.compare(state, beyond);
-    Ok(())
-}
-
-fn read(path: &Path, state: &State, beyond: &mut Beyond, people: &mut LaterPeople) -> Result<(), Error> {
+/// Adds what a data directory or a file knows beyond a state.
+pub(super) fn read(path: &Path, state: &State, evidence: &mut Evidence) -> Result<(), Error> {
     if path.is_dir() {
-        let found = read_directory(path, state, people)?;
-        beyond.revoked.extend(found.revoked);
-        beyond.barred.extend(found.barred);
-        beyond.disabled_objects.extend(found.disabled_objects);
-        beyond.end_dates.extend(found.end_dates);
-        beyond.phones.extend(found.phones);
-        beyond.lost.extend(found.lost);
-        beyond.certificates.extend(found.certificates);
-        return Ok(());
+        return Ok(read_directory(path, state, evidence)?);
     }
     let failed = |source| Error::file(path, source);
     let mut lines = File::open(path).and_then(selvedge_proto::text_file::stream).map_err(failed)?;
@@ -62,7 +42,7 @@ fn read(path: &Path, state: &State, beyond: &mut Beyond, people: &mut LaterPeopl
             }
         };
         let unreadable = |error| Error::Damaged(path.to_owned(), format!("cannot read line {number}: {error}"));
-        known += usize::from(take(&object, state, beyond, people).map_err(unreadable)?);
+        known += usize::from(evidence.read_line(state, &object).map_err(unreadable)?);
     }
     if known == 0 {
         return Err(Error::Damaged(path.to_owned(), "no events or audit records found".to_owned()));
@@ -70,129 +50,14 @@ fn read(path: &Path, state: &State, beyond: &mut Beyond, people: &mut LaterPeopl
     Ok(())
 }
 
-/// Reads a line of `selvedge events --json`, or an audit record as stored or as a log receiver got it. Returns false if
-/// the line is neither.
-fn take(line: &Value, state: &State, beyond: &mut Beyond, people: &mut LaterPeople) -> serde_json::Result<bool> {
-    if let Ok(event) = SavedEvent::deserialize(line) {
-        if event.id > state.complete_upto() {
-            beyond.lost.extend(event.lost(state).into_iter().map(|text| (event.id, text)));
-            beyond.disabled_objects.extend(event.disabled_object());
-            beyond.end_dates.extend(event.end_dates(state));
-            beyond.phones.extend(event.phone_restrictions(state));
-            if let Some(row) = event.row()? {
-                take_row(row, state, beyond);
-            }
-            event.read_people(state, people);
-        }
-        return Ok(true);
-    }
-    let record = SavedRecord::in_line(line)?;
-    if let Some(SavedRecord::AdminChange(change)) = &record {
-        let needed = [("action", &change.action), ("target", &change.target), ("outcome", &change.outcome)];
-        if let Some((field, _)) = needed.iter().find(|(_, text)| text.starts_with("hash:"))
-            && change.position.is_some_and(|at| at > state.complete_upto())
-        {
-            return Err(serde::de::Error::custom(format!("`{field}` is hashed, so it may hide a revocation")));
-        }
-        if let Some(position) = change.position.filter(|at| change.outcome == "done" && *at > state.complete_upto()) {
-            for one in selvedge_api::revocations::changes(line) {
-                people.read_change(position, &one);
-                // Many actions revoke, such as the one for everything that an administrator has created.
-                let kind = EnrolKind::named(&one.kind).filter(|_| one.new.get("revoked") == Some(&Value::Bool(true)));
-                let subject = kind.zip(one.id.parse().ok()).and_then(|(kind, id)| kind.subject(id));
-                beyond.revoked.extend(subject.filter(|_| change.action != "revoke"));
-            }
-            take_change(change, position, state, beyond, people);
-            beyond.disabled_objects.extend(selvedge_api::revocations::disabled_objects(line));
-            beyond.lost.extend(lost_changes(line, change, state).into_iter().map(|text| (position, text)));
-        }
-    }
-    Ok(record.is_some())
-}
-
-fn take_row(row: SavedRow, state: &State, beyond: &mut Beyond) {
-    match row {
-        SavedRow::Enrolled(kind, row) => {
-            let is_void = |subject: &Subject| {
-                row.revoked || state.enrolled(*subject).is_some_and(|old| row.generation > old.generation)
-            };
-            if let Some(subject) = kind.subject(row.id).filter(is_void) {
-                beyond.revoked.push(subject);
-            } else if kind == EnrolKind::Device && row.disabled {
-                beyond.barred.push(Disabled::Device(row.id));
-            }
-        }
-        // Only what was revoked can be deleted.
-        SavedRow::Deleted(Deleted { table, id }) => {
-            beyond.revoked.extend(EnrolKind::named(&table).zip(id).and_then(|(kind, id)| kind.subject(id)));
-        }
-        SavedRow::User(_) | SavedRow::Members(_) => {}
-    }
-}
-
-/// Goes by the action, because older builds and some log receivers leave out the changes.
-fn take_change(change: &SavedChange, at: Id, state: &State, beyond: &mut Beyond, people: &mut LaterPeople) {
-    beyond.end_dates.extend(change.end_dates(state));
-    beyond.phones.extend(change.phone_restrictions(state));
-    let by_directory = change.actor.as_ref().is_some_and(|actor| actor.starts_with("directory/"));
-    match (change.action.as_str(), change.target.split_once('/')) {
-        ("revoke", Some((kind, which))) => {
-            revoke(kind, which, state, beyond);
-            // The state lacks the name of a machine that enrolled later.
-            let later = change.changed().filter(|id| *id > state.position() && which.parse::<Id>().is_err());
-            beyond.revoked.extend(EnrolKind::named(kind).zip(later).and_then(|(kind, id)| kind.subject(id)));
-        }
-        (action, Some(("user", which))) if let Ok(user) = which.parse() => match action {
-            "user.disable" if !by_directory => people.user_disabled(at, user),
-            "user.delete" | "user.disable" => people.user_removed(at, user),
-            "user.reset" | "passkey.remove" => people.user_reset(at, user),
-            _ => {}
-        },
-        ("device.disable", Some(("device", which))) => {
-            beyond.barred.extend(which.parse::<Id>().ok().map(Disabled::Device));
-        }
-        // Not by name: its successor often has the same one.
-        (action, Some((kind, _))) if action.strip_suffix(".delete") == Some(kind) => {
-            let deleted = change.deleted();
-            beyond.revoked.extend(EnrolKind::named(kind).zip(deleted).and_then(|(kind, id)| kind.subject(id)));
-        }
-        _ => {}
-    }
-}
-
-/// Describes what an administrator has to repeat of a recorded change.
-fn lost_changes(line: &Value, change: &SavedChange, state: &State) -> Vec<String> {
-    match change.action.as_str() {
-        "ca.emergency" => return vec![lost::CA_COMPROMISED.to_owned()],
-        "ca.finish" => return vec![lost::CA_REPLACED.to_owned()],
-        _ => {}
-    }
-    let record = line.get("record").filter(|record| record.is_object()).unwrap_or(line);
-    match Vec::<Change>::deserialize(&record["changes"]) {
-        Ok(changes) => changes.into_iter().filter_map(|change| lost::of_change(state, change)).collect(),
-        Err(_) if record["unchanged"] == true => Vec::new(),
-        // An earlier build wrote the record, or a log receiver dropped fields.
-        Err(_) => vec![format!("`{}` of `{}`; the record has no details", change.action, change.target)],
-    }
-}
-
-/// Revokes by ID, or by the name that an administrator entered: then everything with that name.
-fn revoke(kind: &str, which: &str, state: &State, beyond: &mut Beyond) {
-    let Some(kind) = EnrolKind::named(kind) else { return };
-    match which.parse() {
-        Ok(id) => beyond.revoked.extend(kind.subject(id)),
-        Err(_) => beyond.revoked.extend(state.enrolled_named(kind, which).into_iter().map(|row| row.subject)),
-    }
-}
-
-#[cfg(test)]
-mod source_tests;
-
 #[cfg(test)]
 mod tests {
-    use selvedge_domain::RowChange;
+    use selvedge_domain::audit::lost;
+    use selvedge_domain::command::{Disabled, Subject};
+    use selvedge_domain::decide::Beyond;
     use selvedge_domain::rows::{Connector, Device, Group, Row, User};
     use selvedge_domain::state::Meta;
+    use selvedge_domain::{Id, RowChange};
 
     use super::*;
 
@@ -227,8 +92,8 @@ mod tests {
     fn merged(lines: &str) -> Result<Beyond, Error> {
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(file.path(), lines).expect("writes");
-        let mut beyond = Beyond::default();
-        merge(&[file.path().to_owned()], &state(), &mut beyond).map(|()| beyond)
+        let mut evidence = Evidence::default();
+        read(file.path(), &state(), &mut evidence).map(|()| evidence.compare(&state()))
     }
 
     #[test]

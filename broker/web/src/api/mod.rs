@@ -174,6 +174,7 @@ pub fn routes() -> Vec<Described> {
         local(entry(Read, routes!(totals::totals))),
         local(entry(Read, routes!(activity::show))),
         entry(Read, routes!(review::create)),
+        entry(Read, routes!(review::create_past)),
         local(entry(Read, routes!(receivers::list))),
         entry(Manage, routes!(receivers::test)),
         entry(Manage, routes!(receivers::resend)),
@@ -181,6 +182,7 @@ pub fn routes() -> Vec<Described> {
         local(entry(Read, routes!(channels::list))),
         entry(Manage, routes!(channels::test)),
         local(entry(Read, routes!(events::watch))),
+        entry(Read, routes!(events::snapshot)),
     ]
 }
 

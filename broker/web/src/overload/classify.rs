@@ -30,9 +30,9 @@ fn api(route: &str, is_read: bool) -> Option<Work> {
     match route {
         "health" | "cluster" => None,
         "receivers/resend" => Some(Work::Api),
-        "users/export" | "users/import" => Some(Work::Scan),
+        "events/snapshot" | "users/export" | "users/import" => Some(Work::Scan),
         "activity" | "audit/search" | "discover" | "flows" | "flows/recorded" | "policies/usage" | "reach/what"
-        | "reach/who" | "review" | "simulate" | "suggest" | "totals" | "usage" => Some(Work::Scan),
+        | "reach/who" | "review" | "review/past" | "simulate" | "suggest" | "totals" | "usage" => Some(Work::Scan),
         "channels/test" | "directories/test" | "keys" | "portal-tokens" | "receivers/test" | "requests" | "tokens" => {
             Some(Work::Api)
         }

@@ -74,7 +74,7 @@ impl Web {
         certificates: Arc<Certificates>,
     ) -> Self {
         let address = listener.address();
-        let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
+        let (stop, tasks) = (context.stopping.clone(), TaskTracker::new());
         let _ = context.jobs.certificates.set(certificates.clone());
         let jobs = context.cluster.jobs().group(&stop, &tasks);
         jobs.start(Job::restarting("acme", context.jobs.clone(), acme::keep).overdue_after(ORDER_ROUND_MAX));
@@ -180,7 +180,7 @@ impl Server {
             tokio::select! {
                 () = serving => {}
                 () = entry.must_close() => {}
-                // Endless streams (`follow`) would otherwise keep the connection open.
+                // A response that is not read would otherwise keep the connection open.
                 () = async { stop.cancelled().await; tokio::time::sleep(STOP_TIMEOUT).await } => {}
             }
         });

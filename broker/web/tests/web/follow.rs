@@ -87,14 +87,39 @@ async fn a_follower_is_cut_off_when_its_own_token_is_revoked_but_not_when_anothe
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_has_the_rows_of_the_events_and_both_end_with_a_bookmark() {
+    let server = Server::new().await;
+    let get = async |route: &str| lines(&server.call("GET", &format!("/api/v1/{route}"), OWNER, None).await.text);
+    server.call("POST", "/api/v1/users/add", OWNER, json!({ "user_name": "ann", "groups": ["ops"] })).await.expect(201);
+    let (snapshot, events) = (get("events/snapshot").await, get("events").await);
+    let [user, group, members, bookmark] = &snapshot[..] else { panic!("{snapshot:?}") };
+    assert_eq!(events.last(), Some(bookmark));
+    let last = |line: &Value| events.iter().rfind(|it| it["event"] == line["event"]).unwrap();
+    assert_eq!((&group["row"], &members["row"]), (&last(group)["row"], &last(members)["row"]));
+    assert_eq!(members["row"]["added_ids"], json!([user["row"]["id"]]));
+    assert_eq!(last(members)["names"][user["row"]["id"].as_str().unwrap()], "ann");
+
+    let seq = server.context.cluster.state().position().seq;
+    assert_eq!(get(&format!("events?from={}", seq + 1)).await, std::slice::from_ref(bookmark));
+    assert!(get(&format!("events?from={}", seq + 2)).await.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_gets_a_bookmark_when_it_has_caught_up_and_a_last_line_when_the_listener_stops() {
+    let server = Server::new().await;
+    let web = crate::listener::listen(&server, None);
+    let mut events = Follower::open(&server, "/api/v1/events?follow=true", OWNER).await;
+    let (id, _) = make_token(&server, "new").await;
+    events.until(|line| line["bookmark"] == id).await;
+    web.stop().await;
+    assert_eq!(events.rest().await.last().unwrap()["code"], "stopping");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn events_from_another_epoch_are_refused_and_cluster_settings_and_limits_can_be_changed() {
     let server = Server::new().await;
     let reset = server.call("GET", "/api/v1/events?from=2-1", OWNER, None).await.expect(410);
     assert_eq!(reset["code"], "reset");
-    let whole = server.call("GET", "/api/v1/events", OWNER, None).await;
-    let lines = lines(&whole.text);
-    let last = lines.last().unwrap();
-    assert!(last["bookmark"].is_string() || last["id"].is_string(), "{last}");
     let position = server.context.cluster.state().position();
     let followed = server.call("GET", &format!("/api/v1/events?from={position}"), OWNER, None).await;
     assert!(followed.text.contains(&format!("\"id\":\"{position}\"")), "{}", followed.text);

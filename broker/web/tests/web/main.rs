@@ -4,6 +4,7 @@ mod bad_input;
 mod ca;
 mod directory;
 mod end_dates;
+mod event_reference;
 mod follow;
 mod groups;
 mod history;

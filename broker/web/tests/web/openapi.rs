@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use selvedge_broker_web::api;
-use selvedge_broker_web::openapi::document;
+use selvedge_broker_web::openapi::{document, event_schemas};
 
 /// The check with schemathesis has no agent, and so no flows.
 #[test]
@@ -31,7 +31,7 @@ fn every_operation_and_schema_has_its_own_name_and_every_error_its_media_type() 
         }
     }
     let mut schemas = BTreeMap::new();
-    for (name, schema) in api::routes().into_iter().flat_map(|described| described.schemas) {
+    for (name, schema) in api::routes().into_iter().flat_map(|described| described.schemas).chain(event_schemas()) {
         let schema = serde_json::to_value(schema).unwrap();
         assert_eq!(
             schemas.entry(name.clone()).or_insert_with(|| schema.clone()),

@@ -5,15 +5,15 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use selvedge_api::Verbatim;
-use selvedge_api::review::{Review, ReviewSubject, SignedReview};
+use selvedge_api::review::{PastReview, Review, ReviewSubject, SignedReview};
+use selvedge_api::{Verbatim, past};
 use selvedge_proto::identity::Pin;
 use selvedge_proto::seal::Signature;
 use selvedge_proto::text_file;
 use serde_json::{Value, json};
 
 use super::signers::Signers;
-use crate::api::Client;
+use crate::api::{AsOf, Client};
 use crate::args::Global;
 use crate::command::warn;
 use crate::{NO, output};
@@ -22,6 +22,7 @@ const FILE_BYTES_MAX: u64 = 256 << 20;
 const EXAMPLES: &str = "\
 Examples:
   selvedge audit review --app crm -o csv > crm.csv
+  selvedge audit review --app payroll --since 2030-01-01 --until 2030-03-31
   selvedge audit review --user ann@example.com -o signed > ann.json
   selvedge audit verify ann.json --pin FINGERPRINT";
 
@@ -35,6 +36,14 @@ pub struct Args {
     /// Show what this user can reach, when they were disabled or deleted, and when they last had access
     #[arg(long, group = "subject")]
     user: Option<String>,
+    #[command(flatten)]
+    as_of: AsOf,
+    /// With `--app`: list everybody who could reach it since this time, or since the start of this day in UTC
+    #[arg(long, value_name = "TIME", value_parser = past::checked, conflicts_with_all = ["user", "at"])]
+    since: Option<String>,
+    /// With `--since`: the end of the period (default: now)
+    #[arg(long, value_name = "TIME", value_parser = past::checked, requires = "since")]
+    until: Option<String>,
     /// `table`, `csv`, or `signed`: JSON that `audit verify` checks offline
     #[arg(short, long, value_enum, value_name = "FORMAT", default_value = "table", hide_possible_values = true)]
     output: Format,
@@ -51,7 +60,13 @@ enum Format {
 pub(crate) async fn run(client: &Client, args: Args) -> anyhow::Result<ExitCode> {
     let app = crate::command::policy::app::target::name(client, args.app).await?;
     let subject = app.map(ReviewSubject::Application).or(args.user.map(ReviewSubject::User));
-    let signed: Verbatim<SignedReview> = client.ask("/api/v1/review", &subject).await?;
+    let (since, until) = (args.since, args.until.or(args.as_of.at));
+    let signed: Verbatim<SignedReview> = match subject {
+        Some(subject) if since.is_some() || until.is_some() => {
+            client.ask("/api/v1/review/past", &PastReview { subject, until, since }).await?
+        }
+        subject => client.ask("/api/v1/review", &subject).await?,
+    };
     let review = &signed.review;
     let format = if output::is_json() { Format::Signed } else { args.output };
     match format {
@@ -62,7 +77,7 @@ pub(crate) async fn run(client: &Client, args: Args) -> anyhow::Result<ExitCode>
     if !matches!(format, Format::Table) {
         review.notes().iter().skip(1).for_each(|note| warn(output::clean(note)));
     }
-    Ok(if review.missing.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(NO) })
+    Ok(if review.missing.is_empty() && review.gaps.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(NO) })
 }
 
 pub fn verify(file: &Path, pin: Option<Pin>, authorities: Option<&Path>, global: &Global) -> anyhow::Result<ExitCode> {

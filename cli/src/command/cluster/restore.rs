@@ -13,6 +13,8 @@ use super::config::OfBroker;
 use crate::args::Global;
 use crate::output;
 
+const PROBLEMS_SHOWN: usize = 20;
+
 #[derive(Debug, clap::Subcommand)]
 pub enum Snapshot {
     /// Save the state of this machine's broker, running or not, to a new file; store the file like a secret
@@ -35,9 +37,12 @@ pub enum Snapshot {
 pub struct Restore {
     #[command(flatten)]
     of: OfBroker,
-    /// Backup or snapshot to restore
-    #[arg(long, value_name = "FILE")]
+    /// Directory or `s3://BUCKET/FOLDER` of the backups, to restore the newest state; or one backup or snapshot
+    #[arg(long, value_name = "PLACE")]
     from: PathBuf,
+    /// Restore the state at this time, such as `2030-03-31T18:00:00Z`; later revocations still apply
+    #[arg(long, value_name = "TIME", value_parser = super::backup::recovery::until, requires = "recovery_key")]
+    until: Option<u64>,
     /// For a backup: the cluster's recovery key
     #[arg(long, value_name = "FILE", conflicts_with = "issuer", required_unless_present = "issuer")]
     recovery_key: Option<PathBuf>,
@@ -119,9 +124,10 @@ pub(crate) async fn snapshot(command: Snapshot, global: &Global) -> anyhow::Resu
 }
 
 pub(crate) async fn restore(args: Restore, global: &Global) -> anyhow::Result<ExitCode> {
-    let Restore { of, from, recovery_key, issuer, common } = args;
+    let Restore { of, from, until, recovery_key, issuer, common } = args;
     if let Some(key) = recovery_key {
-        let (_dir, backup) = super::backup::recovery::unpack(&from, &key)?;
+        let configured = of.load(global)?.config.backup.to.clone();
+        let (_dir, backup) = super::backup::recovery::unpack(&from, &key, until, configured.as_ref()).await?;
         return begin(&of, RestoreFrom::Backup(backup), None, common, global).await;
     }
     begin(&of, RestoreFrom::Snapshot(from), issuer, common, global).await
@@ -179,6 +185,7 @@ async fn begin(
             "epoch": restored.begun.position.epoch, "held": restored.holds, "survivors": restored.survivors,
             "revoked_beyond": beyond.revoked.len(), "disabled_beyond": beyond.disabled.len() + beyond.barred.len() + beyond.bars.len() + beyond.reset.len(),
             "token": token, "token_file": file, "changes_to_repeat": changes_to_repeat(&restored),
+            "time_ms": restored.time_ms, "problems": restored.problems,
             "left_out": restored.left_out, "open_connectors": open_connectors(&restored),
         }))?;
         return Ok(ExitCode::SUCCESS);
@@ -201,13 +208,19 @@ pub fn changes_to_repeat(restored: &Restored) -> Vec<String> {
 }
 
 pub fn show_changes_to_repeat(restored: &Restored) -> anyhow::Result<()> {
+    for problem in restored.problems.iter().take(PROBLEMS_SHOWN) {
+        output::line(format_args!("problem   {}", output::clean(problem)))?;
+    }
+    if restored.problems.len() > PROBLEMS_SHOWN {
+        output::line(format_args!("problem   and {} more", restored.problems.len() - PROBLEMS_SHOWN))?;
+    }
     for connector in open_connectors(restored) {
         output::line(format_args!("offline   {}", crate::command::offline_risk(&connector)))?;
     }
     if !restored.beyond.lost.is_empty() {
         output::line(
-            "\nThese later changes may have taken access away, and are listed only once. Repeat them before you release \
-             anyone, or let a directory push users:",
+            "\nThese later changes may have taken access away, and are also in `changes-to-repeat.txt` in the data \
+             directory. Repeat them before you release anyone, or let a directory push users:",
         )?;
     }
     for (_, text) in &restored.beyond.lost {
@@ -228,8 +241,13 @@ fn show(restored: &Restored, of: &OfBroker, token: Option<&str>) -> anyhow::Resu
         output::line(format_args!("{path}: node {node}, entry {} of term {}: {state}", survivor.index, survivor.term))?;
     }
     output::line(format_args!(
-        "cluster   {}\npin       {}\nepoch     {}, after {}\nnode      {}, the only voter",
-        restored.cluster_id, restored.pin, restored.begun.position.epoch, restored.begun.from, restored.begun.node
+        "cluster   {}\npin       {}\nepoch     {}, after {}\nas of     {}\nnode      {}, the only voter",
+        restored.cluster_id,
+        restored.pin,
+        restored.begun.position.epoch,
+        restored.begun.from,
+        output::moment(restored.time_ms),
+        restored.begun.node
     ))?;
     let beyond = &restored.beyond;
     let (revoked, disabled) =

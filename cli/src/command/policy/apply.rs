@@ -78,8 +78,10 @@ pub struct Get {
     #[arg(requires = "kind")]
     name: Option<String>,
     /// Show them as they were at this revision; see `selvedge revision list`
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", conflicts_with = "at")]
     revision: Option<u64>,
+    #[command(flatten)]
+    as_of: crate::api::AsOf,
     /// `table`, `yaml` (input for `apply -f`) or `json` (with the policy revision)
     #[arg(short, long, value_enum, value_name = "FORMAT", default_value = "table", hide_possible_values = true)]
     output: Form,
@@ -302,7 +304,7 @@ pub(crate) async fn get(mut args: Get, global: &Global) -> anyhow::Result<ExitCo
     if output::is_json() {
         args.output = Form::Json;
     }
-    let client = crate::command::client(global)?;
+    let client = crate::command::client(global)?.looking_at(&args.as_of);
     let mut query = Vec::new();
     query.extend(args.kind.map(|kind| ("kind", format!("{kind:?}"))));
     query.extend(args.name.clone().map(|name| ("name", name)));

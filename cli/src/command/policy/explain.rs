@@ -11,7 +11,7 @@ use selvedge_domain::policy::{PolicyOutcome, Reason};
 use selvedge_domain::segment::Fate;
 
 use super::app::target;
-use crate::api::{Client, Error};
+use crate::api::{AsOf, Client, Error};
 use crate::args::Global;
 use crate::{NO, lookup, output};
 
@@ -79,6 +79,7 @@ impl Asked {
 const EXPLAIN_EXAMPLES: &str = "\
 Examples:
   selvedge explain --user ann@example.com https://crm.internal
+  selvedge explain --user ann@example.com crm --at 2030-03-31
   selvedge explain --software billing --to postgres --port 5432
   selvedge explain --id DENIAL
   selvedge explain --id SESSION --then
@@ -103,8 +104,10 @@ pub struct Explain {
     #[arg(long, value_name = "ID", conflicts_with_all = ["target", "host", "port"])]
     id: Option<String>,
     /// With `--id`: repeat the decision as it was made, with the policies and circumstances of that time
-    #[arg(long, requires = "id")]
+    #[arg(long, requires = "id", conflicts_with = "at")]
     then: bool,
+    #[command(flatten)]
+    as_of: AsOf,
 }
 
 /// List the paths to an application.
@@ -120,23 +123,34 @@ pub struct Path {
 const ID_DIGITS: usize = 32;
 
 pub(crate) async fn explain(args: Explain, global: &Global) -> anyhow::Result<ExitCode> {
-    let client = crate::command::client(global)?;
+    let at = args.as_of.clone();
+    explain_at(args, global).await.map_err(|error| at.explain(error))
+}
+
+async fn explain_at(args: Explain, global: &Global) -> anyhow::Result<ExitCode> {
+    let client = crate::command::client(global)?.looking_at(&args.as_of);
     if let Some((software, to)) = args.software.zip(args.to) {
         let query = [args.asked.query(&client).await?, vec![("software", software), ("to", to)]].concat();
         return say_talk(&client.read("/api/v1/explain/talk", &query).await?);
     }
     let explained = match &args.id {
         Some(id) => recorded(&client, id, args.then).await?,
+        None if args.as_of.at.is_some() => client.read("/api/v1/explain", &args.asked.query(&client).await?).await?,
         None => connected(&client, &args.asked.query(&client).await?).await?,
     };
     if output::is_json() {
         output::json(&explained)?;
     } else {
         if let Some(recorded) = &explained.recorded {
-            say_recorded(recorded, args.then)?;
+            say_recorded(recorded, args.then || args.as_of.at.is_some())?;
         }
         say(&explained)?;
-        if explained.explanation.allowed && args.id.is_none() && !explained.connected {
+        if let Some(at) = &args.as_of.at {
+            output::line(format_args!(
+                "time        {}; addresses, countries and platforms were not checked",
+                output::clean(at)
+            ))?;
+        } else if explained.explanation.allowed && args.id.is_none() && !explained.connected {
             output::line("this assumes a new sign-in; their address, country and platform were not checked")?;
         }
     }

@@ -24,6 +24,7 @@ use selvedge_api::usage::{PolicyUsage, PolicyUseView, Since};
 use selvedge_domain::policy::SCHEMA;
 use selvedge_domain::spec::Kind;
 
+use crate::api::AsOf;
 use crate::args::{Files, Global};
 use crate::lookup::{self, Show};
 use crate::{objects, output};
@@ -86,6 +87,8 @@ pub enum Policy {
         /// Transport protocol
         #[arg(long, value_parser = ["tcp", "udp"], default_value = "tcp")]
         transport: String,
+        #[command(flatten)]
+        as_of: AsOf,
     },
     /// List what a user can reach
     #[command(arg = output::json_flag())]
@@ -98,6 +101,8 @@ pub enum Policy {
         /// Name or ID of the user's device (default: the only one on which the user is signed in)
         #[arg(long, conflicts_with = "workload")]
         device: Option<String>,
+        #[command(flatten)]
+        as_of: AsOf,
     },
 }
 
@@ -115,21 +120,25 @@ pub(crate) async fn run(command: Policy, global: &Global) -> anyhow::Result<Exit
         Policy::Schema { files: true, .. } => output::json(&objects::json_schema())?,
         Policy::Schema { .. } if output::is_json() => output::json(&serde_json::json!({ "schema": SCHEMA }))?,
         Policy::Schema { .. } => output::print(SCHEMA)?,
-        Policy::WhoCan { target, transport } => {
-            let (host, port) = app::target::endpoint(&super::client(global)?, &target, None, &transport).await?;
+        Policy::WhoCan { target, transport, as_of } => {
+            let client = super::client(global)?.looking_at(&as_of);
+            let (host, port) = app::target::endpoint(&client, &target, None, &transport)
+                .await
+                .map_err(|error| as_of.explain(error))?;
             let query = [("host", host), ("port", port.to_string()), ("transport", transport)];
-            let answer: Verbatim<WhoCan> = super::client(global)?.read("/api/v1/reach/who", &query).await?;
+            let answer: Verbatim<WhoCan> = client.read("/api/v1/reach/who", &query).await?;
             output::list(&answer, &["name", "directory", "id"], |it| output::cells![it.name, it.directory, it.id])?;
             if !output::is_json() && answer.count > answer.principals.len() {
                 output::line(format_args!("and {} more", answer.count - answer.principals.len()))?;
             }
         }
-        Policy::WhatCan { name, workload, device } => {
+        Policy::WhatCan { name, workload, device, as_of } => {
             let mut query = vec![(if workload { "workload" } else { "user" }, name)];
             if let Some(device) = device {
                 query.push(("device", lookup::id::<DeviceView>(&super::client(global)?, &device, &query).await?));
             }
-            let answer: Verbatim<WhatCan> = super::client(global)?.read("/api/v1/reach/what", &query).await?;
+            let answer: Verbatim<WhatCan> =
+                super::client(global)?.looking_at(&as_of).read("/api/v1/reach/what", &query).await?;
             output::list(&answer, &["application", "hosts", "ports"], |it| {
                 output::cells![it.segment, it.hosts, it.ports]
             })?;

@@ -46,7 +46,7 @@ pub(super) async fn restore(file: &Path, key: &Path, args: &Setup, volume: &Volu
         "this volume has a broker already: restore into an empty one, and pass the old `broker` directory as \
          `--revocations`"
     );
-    let (_unpacked_dir, backup) = unpack(file, key)?;
+    let (_unpacked_dir, backup) = unpack(file, key, args.until, None).await?;
     let saved = volume::read_settings(&backup.dir.join(CONFIG))?;
     // Enough for the restore: the next start writes the whole configuration.
     let mut settings = json!({ "data_dir": data_dir, "listen": "0.0.0.0:443" });
@@ -64,13 +64,13 @@ pub(super) async fn restore(file: &Path, key: &Path, args: &Setup, volume: &Volu
     volume::remove(&volume.path(UNFINISHED))?;
     // A new token would let the connector escape its quarantine.
     volume::write(&volume.path(TOKEN_OFFERED), "")?;
-    let written = output::moment(backup.manifest.time_ms);
     let options =
         RestoreOptions { from: RestoreFrom::Backup(backup), issuer: None, revocations: args.revocations.clone() };
     let target = config.clone();
     let restored = tokio::task::spawn_blocking(move || node::restore(&target, &options)).await??;
     let pin = node::pin(&config)?.context("the cluster has not been restored")?;
     save_context(&config, pin, &restored.owner_token)?;
+    let written = output::moment(restored.time_ms);
     output::line(format_args!("restored the backup of {written}; the cluster's fingerprint is {pin}"))?;
     show_changes_to_repeat(&restored)?;
     for (label, fields) in

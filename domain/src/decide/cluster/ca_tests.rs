@@ -195,7 +195,7 @@ fn an_emergency_compromises_both_authorities_and_stops_renewals_of_unknown_certi
     step(&mut replica, CaStep::Start(authority(5)));
     let mut draft = Draft::by(&mut replica.state, &mut replica.changes, replica.now_ms, NODE, Actor::BROKER);
     ca::replace(&mut draft, 2, &authority(6), &[1]).unwrap();
-    draft.finish();
+    draft.finish(crate::history::Cause::Admin);
     assert_eq!([0, 5].map(|serial| replica.state.authority_standing(serial)), [Compromised; 2]);
     for (of, authority) in [(OWN, 0), (billing, 0), (billing, 6)] {
         let body = Body::CertificateIssued(certificate(&replica, of, authority, Some(0), "unknown"));

@@ -233,7 +233,7 @@ fn apply_beyond(draft: &mut Draft, beyond: &Beyond) {
             removed.sort_unstable();
             removed.dedup();
             if !removed.is_empty() {
-                draft.emit(Event::MembersChanged(MembersChanged { group: Some(*group), added: Vec::new(), removed }));
+                draft.emit(MembersChanged::event(draft.state, *group, Vec::new(), removed));
             }
         }
     }

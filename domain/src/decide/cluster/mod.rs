@@ -6,7 +6,6 @@ mod ca_tests;
 pub(super) mod checkpoint;
 pub(super) mod epoch;
 pub(super) mod forget;
-pub(super) mod later;
 pub(super) mod organisation;
 pub(super) mod remember;
 #[cfg(test)]

@@ -136,7 +136,9 @@ fn applying_an_entry_is_the_same_as_applying_its_commands_one_by_one() {
     let alone = commands.iter().map(|command| each.apply(now_ms, command, &mut changes_each));
     assert_eq!(outcomes, alone.collect::<Vec<_>>());
     assert!(one.is_same(&each) && one.adds_up(), "the rows are the same");
-    assert_eq!((one.meta(), &changes.journal), (each.meta(), &changes_each.journal));
+    // The history has one record for each entry.
+    let meta = |state: &crate::State| crate::state::Meta { history: None, ..state.meta() };
+    assert_eq!((meta(&one), &changes.journal), (meta(&each), &changes_each.journal));
     let (written, written_each) = (last_changes(changes.rows), last_changes(changes_each.rows));
     assert!(written.iter().all(|row| written_each.contains(row)), "nothing else is written");
     assert!(written.len() < changes.journal.len() * 2, "a client's rows are written once");

@@ -19,7 +19,7 @@ mod phone_tests;
 pub(super) mod posture;
 #[cfg(test)]
 mod posture_tests;
-pub(super) mod readmission;
+pub(crate) mod readmission;
 pub(super) mod retire;
 pub(super) mod session;
 pub(super) mod sighting;

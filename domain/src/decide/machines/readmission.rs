@@ -123,7 +123,7 @@ pub(crate) fn mark_known(draft: &mut Draft, id: Id) {
     }
 }
 
-fn lost_range(state: &State, id: Id) -> Option<LostIds> {
+pub(crate) fn lost_range(state: &State, id: Id) -> Option<LostIds> {
     state.row_upto::<LostIds>(&id.key()).filter(|range| id < range.end)
 }
 

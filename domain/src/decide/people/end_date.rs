@@ -182,8 +182,7 @@ pub(crate) fn rewind(draft: &mut Draft, from_ms: u64) {
                 (group.is_local && !draft.state.has_list(&group), group.users.iter().map(|listed| listed.id).collect())
             });
             if !user.groups.contains(&end.number) && (*is_local || listed.contains(&user.id)) {
-                let change = MembersChanged { group: Some(end.group), added: vec![user.number], removed: Vec::new() };
-                draft.emit(Event::MembersChanged(change));
+                draft.emit(MembersChanged::event(draft.state, end.group, vec![user.number], Vec::new()));
             }
         }
     }
@@ -270,8 +269,7 @@ fn expire_user(draft: &mut Draft, id: Id) {
     }
     for end in user.membership_ends.iter().filter(|end| end.expires_ms <= now_ms && user.groups.contains(&end.number)) {
         if draft.state.stored(Table::Group, &end.group.key()).is_some() {
-            let change = MembersChanged { group: Some(end.group), added: Vec::new(), removed: vec![user.number] };
-            draft.emit(Event::MembersChanged(change));
+            draft.emit(MembersChanged::event(draft.state, end.group, Vec::new(), vec![user.number]));
         }
     }
 }

@@ -48,11 +48,7 @@ pub(crate) fn create_in(draft: &mut Draft, directory: Id, fields: &GroupFields) 
     }));
     draft.ids.push(id);
     if !members.is_empty() {
-        draft.emit(Event::MembersChanged(MembersChanged {
-            group: Some(id),
-            added: members.into_keys().collect(),
-            removed: Vec::new(),
-        }));
+        draft.emit(MembersChanged::event(draft.state, id, members.into_keys().collect(), Vec::new()));
     }
     reference::appeared(draft, "Group", Some(directory), &fields.display_name);
     extend_denies(draft, id);
@@ -102,7 +98,7 @@ pub(crate) fn change_in(draft: &mut Draft, directory: Id, change: &ChangeGroup) 
     }
     draft.emit(Event::GroupPut(changed));
     if !added.is_empty() || !removed.is_empty() {
-        draft.emit(Event::MembersChanged(MembersChanged { group: Some(change.id), added, removed }));
+        draft.emit(MembersChanged::event(draft.state, change.id, added, removed));
     }
     if let Some(name) = change.display_name.as_ref().filter(|_| is_renamed) {
         reference::appeared(draft, "Group", Some(directory), name);

@@ -7,7 +7,7 @@ mod account_tests;
 pub(super) mod bar;
 pub(super) mod claims;
 pub(super) mod directory;
-pub(super) mod end_date;
+pub(crate) mod end_date;
 pub(super) mod github;
 #[cfg(test)]
 mod github_tests;

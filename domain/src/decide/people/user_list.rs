@@ -247,7 +247,7 @@ fn update_members(draft: &mut Draft, group: &Group) -> Vec<u32> {
     let (added, removed): (Vec<u32>, Vec<u32>) =
         (will.difference(&is).copied().collect(), is.difference(&will).copied().collect());
     if !added.is_empty() || !removed.is_empty() {
-        draft.emit(Event::MembersChanged(MembersChanged { group: group.id, added, removed: removed.clone() }));
+        draft.emit(MembersChanged::event(draft.state, group.id(), added, removed.clone()));
     }
     removed
 }

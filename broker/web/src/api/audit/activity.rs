@@ -6,7 +6,7 @@ use axum::extract::State;
 use axum::{Extension, Json};
 use selvedge_api::activity::{Activity, ActivityQuery, Mark};
 use selvedge_broker_audit::clipped;
-use selvedge_broker_audit::totals::{CLUSTER, Counts, application};
+use selvedge_broker_audit::totals::{CLUSTER, Counts, application, application_id};
 use selvedge_broker_context::auth::Caller;
 use selvedge_broker_context::input::Params;
 use selvedge_broker_context::{ANSWER_TIMEOUT, Problem};
@@ -98,7 +98,10 @@ pub(crate) fn concerns(context: &Context, subject: &str) -> impl Fn(&Mark) -> bo
     let state = context.cluster.state();
     let indexes = context.decider.indexes(&state);
     let segment = subject.strip_prefix("Segment/").and_then(|name| segment(&state, name).ok());
-    let is_related = move |about: &String| match (about.split_once('/'), &segment) {
+    let by_id = segment.as_ref().map(|row| application_id(row.id()));
+    let is_related = move |about: &String, has_ids: bool| match (about.split_once('/'), &segment) {
+        // Another application may have had the name.
+        (Some(("Segment" | "application", _)), Some(_)) if has_ids => by_id.as_ref() == Some(about),
         _ if about == subject => true,
         // People leave every day.
         (Some(("user", _)), _) => false,
@@ -115,5 +118,8 @@ pub(crate) fn concerns(context: &Context, subject: &str) -> impl Fn(&Mark) -> bo
         (Some(("Policy" | "group", _)), None) => true,
         _ => false,
     };
-    move |mark| mark.about.is_empty() || mark.about.iter().any(&is_related)
+    move |mark| {
+        let has_ids = mark.about.iter().any(|about| about.starts_with("application/"));
+        mark.about.is_empty() || mark.about.iter().any(|about| is_related(about, has_ids))
+    }
 }

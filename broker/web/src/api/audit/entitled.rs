@@ -14,9 +14,9 @@ use crate::Context;
 use crate::api::policy::explain::logged_in;
 
 /// The command line reads answers of up to 64 MiB.
-const ENTITLED_MAX: usize = 200_000;
+pub(super) const ENTITLED_MAX: usize = 200_000;
 /// Less than a request may take.
-const TIME_MAX: Duration = Duration::from_secs(120);
+pub(super) const TIME_MAX: Duration = Duration::from_secs(120);
 /// For one user's applications.
 const USER_TIME_MAX: Duration = Duration::from_secs(10);
 
@@ -29,6 +29,24 @@ pub(crate) fn add(
     mut review: Review,
 ) -> Result<Review, Problem> {
     let begun = Instant::now();
+    let indexes = context.decider.indexes(state);
+    let entitlements = Entitlements::new(state, &indexes.segments, &indexes.policies, segment);
+    add_caveats(context, state, segment, &mut review);
+    for principal in entitlements.candidates() {
+        if review.entitled.len() > ENTITLED_MAX || begun.elapsed() > TIME_MAX {
+            let seconds = TIME_MAX.as_secs();
+            return Err(Problem::invalid(format!(
+                "a review is limited to {ENTITLED_MAX} users and workloads, and to {seconds} s"
+            )));
+        }
+        review.entitled.extend(row(context, state, &entitlements, principal, |id| uses.get(id).map(|last| last.at_ms)));
+    }
+    review.entitled.sort_by_cached_key(|it| it.name.to_lowercase());
+    Ok(review)
+}
+
+/// Adds what the list of those who can reach an application leaves out.
+pub(super) fn add_caveats(context: &Context, state: &State, segment: Id, review: &mut Review) {
     let indexes = context.decider.indexes(state);
     let entitlements = Entitlements::new(state, &indexes.segments, &indexes.policies, segment);
     review.caveats.extend(crate::api::people::leads::review_notes(state, segment));
@@ -50,17 +68,6 @@ pub(crate) fn add(
             "Policies read {attributes}. Claims from an identity provider are known only for users who are signed in."
         ));
     }
-    for principal in entitlements.candidates() {
-        if review.entitled.len() > ENTITLED_MAX || begun.elapsed() > TIME_MAX {
-            let seconds = TIME_MAX.as_secs();
-            return Err(Problem::invalid(format!(
-                "a review is limited to {ENTITLED_MAX} users and workloads, and to {seconds} s"
-            )));
-        }
-        review.entitled.extend(row(context, state, &entitlements, principal, |id| uses.get(id).map(|last| last.at_ms)));
-    }
-    review.entitled.sort_by_cached_key(|it| it.name.to_lowercase());
-    Ok(review)
 }
 
 /// Adds the applications of each active user in the review. Blocks.
@@ -83,7 +90,7 @@ pub(crate) fn add_applications(context: &Context, state: &State, mut review: Rev
                         .to_owned(),
                 );
             }
-            let last_used_ms = user.uses.get(&segment.name).map(|last| last.at_ms);
+            let last_used_ms = user.uses.get(&segment.name.to_lowercase()).map(|last| last.at_ms);
             if let Some(found) = row(context, state, &entitlements, Principal::User(id), |_| last_used_ms) {
                 user.applications.insert(segment.name, found);
             }
@@ -112,6 +119,7 @@ fn row(
         last_used_ms: last_used_ms(&id),
         conditional: found.is_conditional,
         expires_ms: entitlements.end_ms(principal, &logins, &found),
+        period: None,
         policies: found.permits.into_iter().collect(),
         limited_by: found.denies.into_iter().collect(),
         id,

@@ -9,13 +9,15 @@ use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use futures::StreamExt as _;
-use selvedge_api::events::{Bookmark, EventLine};
+use selvedge_api::events::{Bookmark, EventLine, SnapshotLine};
 use selvedge_api::problem::{Resume, StreamEnd};
 use selvedge_broker_context::auth::Caller;
 use selvedge_broker_context::input::Params;
 use selvedge_broker_context::read::Seen;
 use selvedge_broker_context::{Problem, names};
 use selvedge_cluster::{Error, Frame};
+use selvedge_domain::event::MembersChanged;
+use selvedge_domain::rows::{Group, Members, User};
 use selvedge_domain::{Envelope, Event, Id, Permission, audit};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -31,6 +33,8 @@ const LINES_QUEUED_MAX: usize = 64;
 const READER_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often to check that the client may still read.
 const CALLER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Added or removed members of one event whose names are looked up: a group may contain everybody.
+const NAMED_MEMBERS_MAX: usize = 100;
 
 /// Where to start, and whether to continue.
 #[derive(Deserialize, IntoParams)]
@@ -44,10 +48,9 @@ pub(crate) struct Watch {
     follow: bool,
 }
 
-/// Returns events, one JSON object per line, with bookmarks between commands.
+/// Returns events, one JSON object per line, and a bookmark whenever the reader has caught up.
 ///
-/// A stream that cannot continue ends with a line that has `error` and `code`, and `resume` if it can be resumed from
-/// there.
+/// Each line is an `Event`, a `Bookmark` or a `StreamEnd`, which is the last line of a stream that cannot continue.
 #[utoipa::path(get, path = "/api/v1/events", tag = "log", params(Watch),
     responses((status = 200, description = "newline-delimited JSON", content_type = "application/x-ndjson"),
         (status = 410, body = Problem), (status = 503, body = Problem)))]
@@ -69,37 +72,37 @@ pub(crate) async fn watch(
     if from.epoch != position.epoch {
         return Err(Error::Reset { position }.into());
     }
-    let upto = (!watch.follow).then_some(position);
+    let last_line = (!watch.follow).then(|| bookmark(&state));
     let mut frames = Box::pin(context.cluster.events(from));
     // Reading the first frame now lets a failure set the response status.
     let first = if from.seq <= position.seq { frames.next().await.transpose()? } else { None };
     let reader = (context.clone(), caller.clone());
     lines(&context, &caller, move |sender| async move {
         let (context, caller) = reader;
-        if upto.is_some_and(|upto| from.seq > upto.seq) {
-            return None;
-        }
         let mut resume = from;
         let mut frames = futures::stream::iter(first.map(Ok)).chain(frames);
-        while let Some(frame) = frames.next().await {
+        loop {
+            if let Some(line) = &last_line
+                && resume > position
+            {
+                // A reader who is ahead of this broker must not be sent back.
+                let is_ahead = resume.seq - 1 > position.seq;
+                return if is_ahead || sender.send(line).await { None } else { Some(too_slow(resume)) };
+            }
+            let Some(frame) = frames.next().await else { return Some(stopping()) };
             match frame {
                 Ok(Frame::Events { events, position, last }) => {
                     if let Some(end) = ended(&context, &caller) {
                         return Some(end);
                     }
                     let state = context.cluster.state();
-                    for event in &events {
-                        let mut line = line_of(event);
-                        line.names = names::of(&state, &json!(line));
-                        if !sender.send(line).await {
-                            return Some(end(&Error::Slow { resume }.into(), Some(resume)));
+                    for event in events {
+                        if !sender.send(line_with_names(&state, event)).await {
+                            return Some(too_slow(resume));
                         }
                     }
                     if last {
                         resume = Id::new(position.epoch, position.seq + 1);
-                    }
-                    if last && upto.is_some_and(|upto| position >= upto) {
-                        return None;
                     }
                 }
                 Ok(Frame::Bookmark { position, state_hash, journal_hash }) => {
@@ -109,10 +112,7 @@ pub(crate) async fn watch(
                         journal_hash: hex::encode(journal_hash),
                     };
                     if !sender.send(line).await {
-                        return Some(end(&Error::Slow { resume }.into(), Some(resume)));
-                    }
-                    if upto.is_some_and(|upto| position >= upto) {
-                        return None;
+                        return Some(too_slow(resume));
                     }
                 }
                 Err(error) => {
@@ -125,8 +125,64 @@ pub(crate) async fn watch(
                 }
             }
         }
-        None
     })
+}
+
+/// Returns all users, groups and memberships at one position, from which a reader can follow the events.
+///
+/// Each line is a `SnapshotLine`. The last is a `Bookmark` with the position, or a `StreamEnd` if the snapshot is
+/// incomplete.
+#[utoipa::path(get, operation_id = "event_snapshot", path = "/api/v1/events/snapshot", tag = "log",
+    responses((status = 200, description = "newline-delimited JSON", content_type = "application/x-ndjson")))]
+pub(crate) async fn snapshot(
+    State(context): State<Arc<Context>>,
+    Seen(state): Seen,
+    caller: Caller,
+) -> Result<Response, Problem> {
+    lines(&context, &caller, move |sender| async move {
+        let slow = || end(&Problem::unavailable("slow", "the client read too slowly; request a new snapshot"), None);
+        for event in people_as_events(&state) {
+            if !sender.send(SnapshotLine { event: event.name().to_owned(), row: audit::json::row(&event) }).await {
+                return Some(slow());
+            }
+        }
+        (!sender.send(bookmark(&state)).await).then(slow)
+    })
+}
+
+/// Events that would create the users, groups and memberships of a state.
+fn people_as_events(state: &selvedge_domain::State) -> impl Iterator<Item = Event> {
+    let groups = state.rows::<Group>().flat_map(move |mut group| {
+        let id = group.id;
+        let chunks = Vec::from_iter(state.rows_under::<Members>(&group.number.to_be_bytes()));
+        let members = chunks.into_iter().map(move |chunk| {
+            let mut change = MembersChanged { group: id, added: chunk.users, ..MembersChanged::default() };
+            change.resolve_ids(state);
+            Event::MembersChanged(change)
+        });
+        if group.is_local && group.is_kept {
+            // Its events have no list either.
+            group.users.clear();
+        }
+        std::iter::once(Event::GroupPut(group)).chain(members)
+    });
+    state.rows::<User>().map(Event::UserPut).chain(groups)
+}
+
+fn bookmark(state: &selvedge_domain::State) -> Bookmark {
+    Bookmark {
+        bookmark: state.position(),
+        state_hash: hex::encode(state.state_hash()),
+        journal_hash: hex::encode(state.meta().journal_hash),
+    }
+}
+
+fn too_slow(resume: Id) -> StreamEnd {
+    end(&Error::Slow { resume }.into(), Some(resume))
+}
+
+fn stopping() -> StreamEnd {
+    end(&Problem::unavailable("stopping", "this broker is shutting down"), None)
 }
 
 /// The last line of a stream that cannot continue.
@@ -172,8 +228,9 @@ async fn until_ended(context: Arc<Context>, caller: Caller) -> StreamEnd {
                 stale = !open;
             }
             changed = states.changed() => if changed.is_err() {
-                return end(&Problem::unavailable("stopping", "this broker is shutting down"), None);
+                return stopping();
             },
+            () = context.stopping.cancelled() => return stopping(),
         }
         if let Some(end) = ended(&context, &caller) {
             return end;
@@ -233,6 +290,20 @@ where
     Ok(([(header::CONTENT_TYPE, "application/x-ndjson")], body).into_response())
 }
 
+fn line_with_names(state: &selvedge_domain::State, mut envelope: Envelope) -> EventLine {
+    if let Some(Event::MembersChanged(change)) = &mut envelope.event {
+        change.resolve_ids(state);
+    }
+    let line = line_of(&envelope);
+    let mut named = json!(line);
+    for list in ["/row/added_ids", "/row/removed_ids"] {
+        if let Some(Value::Array(ids)) = named.pointer_mut(list) {
+            ids.truncate(NAMED_MEMBERS_MAX);
+        }
+    }
+    EventLine { names: names::of(state, &named), ..line }
+}
+
 /// An event with its ID, time, proposer and actor.
 fn line_of(envelope: &Envelope) -> EventLine {
     let event = envelope.event.as_ref();
@@ -253,7 +324,7 @@ fn line_of(envelope: &Envelope) -> EventLine {
 
 #[cfg(test)]
 mod tests {
-    use selvedge_api::revocations as saved;
+    use selvedge_domain::evidence::saved;
     use selvedge_domain::state::Table;
     use selvedge_domain::{event, rows};
 

@@ -6,6 +6,8 @@ pub(super) mod entitled;
 pub(super) mod events;
 pub mod flows;
 pub(super) mod leavers;
+pub(super) mod past;
+mod period;
 pub(super) mod receivers;
 pub mod review;
 pub(super) mod totals;

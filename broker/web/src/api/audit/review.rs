@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::{Extension, Json};
-use selvedge_api::review::{LastUse, Review, ReviewSubject, SignedReview, StatusChange, time};
+use selvedge_api::review::{LastUse, PastReview, Review, ReviewSubject, SignedReview, StatusChange, time};
 use selvedge_broker_audit::totals::application;
 use selvedge_broker_context::Problem;
 use selvedge_broker_context::auth::Caller;
@@ -16,7 +16,7 @@ use selvedge_domain::{offline, policy};
 use selvedge_proto::seal::{Signature, ca_chain};
 
 use super::totals::{TotalsRequest, collect};
-use super::{entitled, leavers};
+use super::{entitled, leavers, past, period};
 use crate::Context;
 use crate::ask::{Api, Ask};
 
@@ -44,15 +44,44 @@ pub(crate) async fn create(
     signed(&context, review).await.map(Json)
 }
 
-/// Makes a review. Its first question to the brokers checks the caller's credential.
+/// Reviews an earlier time, or lists everybody who could reach an application during a period.
+#[utoipa::path(post, operation_id = "review_past", path = "/api/v1/review/past", tag = "audit", request_body = PastReview,
+    responses((status = 200, body = SignedReview), (status = 404, body = Problem), (status = 410, body = Problem),
+        (status = 422, body = Problem)))]
+pub(crate) async fn create_past(
+    State(context): State<Arc<Context>>,
+    Extension(api): Extension<Api>,
+    caller: Caller,
+    Input(asked): Input<PastReview>,
+) -> Result<Json<SignedReview>, Problem> {
+    let review = of_past(&Ask::for_caller(&caller, &context, api), asked).await?;
+    signed(&context, review).await.map(Json)
+}
+
+/// Makes a review of the present.
 pub async fn of(ask: &Ask, subject: ReviewSubject) -> Result<Review, Problem> {
+    of_past(ask, PastReview { subject, until: None, since: None }).await
+}
+
+/// Makes a review. Its first question to the brokers checks the caller's credential.
+pub async fn of_past(ask: &Ask, PastReview { subject, until, since }: PastReview) -> Result<Review, Problem> {
     let context = &ask.context;
-    let state = context.newest().await?;
+    let since_ms = since.as_deref().map(selvedge_api::past::start_of).transpose().map_err(Problem::invalid)?;
+    let until = until.or_else(|| since.map(|_| time(context.cluster.now_ms())));
+    if until.is_some() {
+        // Before any work is done for the caller.
+        collect(ask, &TotalsRequest { subject: "-".to_owned(), span: None, last_activity: false }, ANSWER_TIMEOUT)
+            .await?;
+    }
+    let state = past::state(context, None, context.newest().await?, until.as_deref()).await?;
     let removed = state.rows::<Broker>().filter(|row| row.removed);
     let mut review = Review {
         subject: subject.clone(),
         time_ms: 0,
         revision: policy::revision(&state),
+        until_ms: state.past_ms(),
+        since_ms,
+        gaps: Vec::new(),
         records_since_ms: BTreeMap::new(),
         missing: Vec::new(),
         caveats: removed.map(|row| selvedge_api::audit_export::removed_broker_note(&row.name)).collect(),
@@ -62,8 +91,27 @@ pub async fn of(ask: &Ask, subject: ReviewSubject) -> Result<Review, Problem> {
         ca_chain: Vec::new(),
     };
     let mut offline = offline::applications(&state);
+    if let Some(since_ms) = since_ms {
+        let ReviewSubject::Application(name) = subject else {
+            return Err(Problem::invalid("only an application can be reviewed over a period"));
+        };
+        if since_ms > state.time_ms() {
+            return Err(Problem::invalid("the period begins after its end, or in the future"));
+        }
+        let turn = context.limits.reviews.clone().acquire_owned().await;
+        let shared = context.clone();
+        let listed = selvedge_broker_core::background::handle().spawn_blocking(move || {
+            let _turn = turn;
+            // It reads no records, so those of removed brokers do not matter.
+            period::add(&shared, &state, &name, since_ms, Review { caveats: Vec::new(), ..review })
+        });
+        let review = listed.await.map_err(|error| Problem::internal(&error))??;
+        return Ok(Review { time_ms: context.cluster.now_ms(), ..review });
+    }
     match subject {
         ReviewSubject::Application(name) => {
+            let by_id = name.parse().ok().and_then(|id| state.by_id::<selvedge_domain::rows::Segment>(id));
+            let name = by_id.filter(|_| super::activity::segment(&state, &name).is_err()).map_or(name, |it| it.name);
             let Recorded { uses, .. } = recorded(ask, application(&name), &mut review).await?;
             let segment = super::activity::segment(&state, &name)?.id();
             offline.retain(|it| it.id() == segment);
@@ -83,7 +131,9 @@ pub async fn of(ask: &Ask, subject: ReviewSubject) -> Result<Review, Problem> {
             review = listed.await.map_err(|error| Problem::internal(&error))?;
             let users = &review.leavers;
             offline.retain(|it| {
-                users.iter().any(|user| user.applications.contains_key(&it.name) || user.uses.contains_key(&it.name))
+                users.iter().any(|user| {
+                    user.applications.contains_key(&it.name) || user.uses.contains_key(&it.name.to_lowercase())
+                })
             });
         }
     }
@@ -120,6 +170,9 @@ pub(crate) async fn recorded(ask: &Ask, subject: String, review: &mut Review) ->
         let gap = |gap_ms| format!("Broker {broker} lost some records from before {}.", time(gap_ms));
         review.caveats.extend(view.gap_ms.map(gap));
         review.records_since_ms.extend(view.current.then_some((broker, view.since_ms)));
+        review.caveats.extend(view.ambiguous_names.iter().flatten().map(|name| {
+            format!("Several applications have had the name {name}. Sessions counted before version 0.5.0 may be credited to the wrong one.")
+        }));
         all.changes.extend(view.changes);
         for (key, last) in view.uses {
             let known = all.uses.entry(key).or_default();
@@ -127,5 +180,13 @@ pub(crate) async fn recorded(ask: &Ask, subject: String, review: &mut Review) ->
         }
     }
     all.changes.sort();
+    if let Some(until_ms) = review.until_ms {
+        all.changes.retain(|it| it.at_ms <= until_ms);
+        if all.uses.extract_if(.., |_, last| last.at_ms > until_ms).count() > 0 {
+            review
+                .caveats
+                .push("Only the last use is recorded, so none is shown for those who had a later one.".to_owned());
+        }
+    }
     Ok(all)
 }

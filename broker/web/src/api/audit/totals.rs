@@ -1,5 +1,6 @@
 //! One broker's totals of its audit records, and how to collect those of all.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,11 +9,13 @@ use axum::Json;
 use axum::extract::State;
 use selvedge_api::activity::{Mark, Period};
 use selvedge_api::review::{LastUse, StatusChange};
-use selvedge_broker_audit::totals::{Counts, Progress, application};
+use selvedge_broker_audit::totals::{Counts, Names, Progress, Uses, application};
 use selvedge_broker_context::Problem;
 use selvedge_broker_context::input::Input;
 use selvedge_broker_core::background;
-use selvedge_domain::rows::Broker;
+use selvedge_domain::Id;
+use selvedge_domain::rows::{Broker, Segment};
+use selvedge_domain::state::IndexKey;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -56,6 +59,10 @@ pub(crate) struct TotalsView {
     pub marks: Vec<Mark>,
     /// Last sessions: of an application by principal, or of a principal by application.
     pub uses: BTreeMap<String, LastUse>,
+    /// Names in `uses`, or of the subject, under which sessions may be credited to the wrong application. Absent if the
+    /// broker keeps its totals only by name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ambiguous_names: Option<BTreeSet<String>>,
     /// What happened to a user.
     pub changes: Vec<StatusChange>,
     /// The last sign-in or session, by principal.
@@ -98,19 +105,16 @@ fn read(
         view.last_activity_ms.extend(open.into_iter().map(|principal| (principal, now_ms)));
         return Ok(view);
     }
-    // Totals are kept by name.
     let state = context.cluster.state();
-    let former_names = subject.strip_prefix("Segment/").into_iter().flat_map(|name| state.former_names(name));
-    let former_subjects = Vec::from_iter(former_names.map(|name| application(&name)));
+    let segment = segment_of(&state, subject);
+    let names = LazyCell::new(|| Names::new(&state));
     let Some(Span { period, from_ms }) = span else {
         view.changes = store.status_changes(subject)?;
-        view.uses = store.uses(subject)?;
-        for former in &former_subjects {
-            for (principal, last) in store.uses(former)? {
-                let known = view.uses.entry(principal).or_default();
-                *known = last.max(known.clone());
-            }
-        }
+        let uses = match segment {
+            Some(id) => store.uses_of_application(id, &names)?,
+            None => of_principal(&names, subject, store.uses(subject)?),
+        };
+        (view.uses, view.ambiguous_names) = (uses.last, Some(uses.ambiguous));
         view.uses.extend(open.into_iter().map(|key| (key, LastUse { at_ms: now_ms, end: "open".to_owned() })));
         return Ok(view);
     };
@@ -118,14 +122,29 @@ fn read(
     let concerns = super::activity::concerns(context, subject);
     for step in 0..steps {
         let span_ms = from_ms.saturating_add(step * step_ms)..from_ms.saturating_add((step + 1) * step_ms);
-        let mut counts = store.counts(subject, span_ms.clone())?;
-        for former in &former_subjects {
-            counts.add(&store.counts(former, span_ms.clone())?);
-        }
-        view.counts.push(counts);
+        view.counts.push(match segment {
+            Some(id) => store.counts_of_application(id, &names, span_ms.clone())?,
+            None => store.counts(subject, span_ms.clone())?,
+        });
         view.marks.extend(store.marks(span_ms, &concerns)?);
     }
     Ok(view)
+}
+
+/// Requests name an application, because brokers of earlier releases know no other subject.
+fn segment_of(state: &selvedge_domain::State, subject: &str) -> Option<Id> {
+    Some(state.find::<Segment>(IndexKey::name(subject.strip_prefix("Segment/")?))?.id())
+}
+
+fn of_principal(
+    names: &LazyCell<Names, impl FnOnce() -> Names>,
+    subject: &str,
+    last: BTreeMap<String, LastUse>,
+) -> Uses {
+    if last.is_empty() || subject.starts_with("Segment/") {
+        return Uses { last, ..Uses::default() };
+    }
+    names.of_principal(last)
 }
 
 /// The principals that have a session with a segment now, or the segments with which a principal has one.
@@ -147,9 +166,20 @@ pub(crate) async fn collect(
     request: &TotalsRequest,
     timeout: Duration,
 ) -> Result<Answers<TotalsView>, Refused> {
-    let Answers { given, .. } = ask.send::<TotalsView>("POST", "/api/v1/totals", request, timeout).await?;
-    let is_missing = |name: &String| !given.iter().any(|(from, view)| from == name && view.current);
+    let Answers { mut given, .. } = ask.send::<TotalsView>("POST", "/api/v1/totals", request, timeout).await?;
     let state = ask.context.cluster.state();
+    if request.span.is_none() && !request.last_activity {
+        let names = LazyCell::new(|| Names::new(&state));
+        for (_, view) in given.iter_mut().filter(|(_, view)| view.ambiguous_names.is_none()) {
+            let last = std::mem::take(&mut view.uses);
+            let uses = match segment_of(&state, &request.subject) {
+                Some(id) => names.correct_application(id, last),
+                None => of_principal(&names, &request.subject, last),
+            };
+            (view.uses, view.ambiguous_names) = (uses.last, Some(uses.ambiguous));
+        }
+    }
+    let is_missing = |name: &String| !given.iter().any(|(from, view)| from == name && view.current);
     let missing = state.rows::<Broker>().filter(|row| !row.removed).map(|row| row.name).filter(is_missing).collect();
     Ok(Answers { given, missing })
 }

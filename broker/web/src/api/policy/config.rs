@@ -32,7 +32,7 @@ use super::preview::{self, Preview};
 use super::surprises::surprises;
 use super::{effects, revisions, sealing};
 use crate::Context;
-use crate::api::audit::{channels, receivers};
+use crate::api::audit::{channels, past, receivers};
 use crate::api::people::{directories, leads};
 
 /// Filter for objects.
@@ -46,6 +46,8 @@ pub(crate) struct Which {
     name: Option<String>,
     /// As they were at this policy revision.
     revision: Option<u64>,
+    /// As of this time: RFC 3339, or a day for its end in UTC. By default now.
+    at: Option<String>,
     /// Without `kind`: also list the kinds that were added after cluster version 3, which older programs cannot read.
     #[serde(default)]
     all_kinds: bool,
@@ -55,11 +57,16 @@ pub(crate) struct Which {
 #[utoipa::path(get, operation_id = "list_objects", path = "/api/v1/objects", tag = "configuration", params(Which),
     responses((status = 200, body = ObjectList), (status = 404, body = Problem)))]
 pub(crate) async fn list(
+    State(context): State<Arc<Context>>,
     Seen(state): Seen,
     caller: Caller,
     headers: axum::http::HeaderMap,
     Params(which): Params<Which>,
 ) -> Result<Json<ObjectList>, Problem> {
+    if which.revision.is_some() && which.at.is_some() {
+        return Err(Problem::invalid("specify either `revision` or `at`"));
+    }
+    let state = past::state(&context, caller.scope.as_ref(), state, which.at.as_deref()).await?;
     let is_earlier = which.revision.is_some();
     let is_everything = which.kind.is_none();
     // Reads whole tables, and earlier revisions one by one.

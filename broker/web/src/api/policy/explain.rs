@@ -29,6 +29,7 @@ use super::reach::{on_each_device, published};
 use super::revisions;
 use super::steps::{CallerSteps, LastConnection, PathSteps, of_verdict};
 use crate::Context;
+use crate::api::audit::past;
 use crate::api::people::leads;
 use crate::api::{audit, id_of};
 
@@ -70,6 +71,8 @@ pub(crate) struct Asked {
     pub port: Option<u16>,
     /// `tcp` (default) or `udp`.
     pub transport: Option<String>,
+    /// As of this time: RFC 3339, or a day for its end in UTC. By default now.
+    pub at: Option<String>,
 }
 
 /// Explains access: each step from sign-in to the application's server, and each policy with its first unmet condition.
@@ -83,7 +86,12 @@ pub(crate) async fn explain(
     caller: Caller,
 ) -> Result<Json<Explained>, Problem> {
     leads::refuse(caller.scope.as_ref(), asked.then, "repeat a decision with earlier policies")?;
-    let policy_only = asked.policy_only;
+    if asked.then && asked.at.is_some() {
+        return Err(Problem::invalid("specify either `then` or `at`"));
+    }
+    let state = past::state(&context, caller.scope.as_ref(), state, asked.at.as_deref()).await?;
+    // Paths and servers have no history.
+    let policy_only = asked.policy_only || state.past_ms().is_some();
     let (asked, recorded, then) = match asked.denial {
         None if asked.then => return Err(Problem::invalid("`then` requires `denial`")),
         None => (asked, None, None),
@@ -152,6 +160,7 @@ pub(crate) async fn explain(
         explanation.change =
             Some(format!("if the name is right, add a `WebApplication` for `{}`", asked.host.unwrap_or_default()));
     }
+    explanation.change.take_if(|_| state.past_ms().is_some());
     let mut steps = of_verdict(&explanation);
     if !policy_only {
         steps.extend(path_steps(&context, &caller, &state, &explanation, &endpoint).await?);
@@ -244,6 +253,9 @@ pub(crate) async fn path(
     Seen(state): Seen,
     Params(asked): Params<Asked>,
 ) -> Result<Json<PathView>, Problem> {
+    if asked.at.is_some() {
+        return Err(Problem::invalid("paths have no history: leave out `at`"));
+    }
     let routing = context.routing.as_ref().ok_or_else(|| {
         Problem::unavailable("no_edge", "this broker does not have the role `edge`; try another broker")
     })?;
@@ -488,7 +500,8 @@ pub(crate) fn circumstances(
         Principal::Workload(id) => Some(id),
         _ => None,
     });
-    let seen = end.zip(context.edge.as_ref()).and_then(|(end, edge)| edge.circumstances(state, end));
+    let edge = context.edge.as_ref().filter(|_| state.past_ms().is_none());
+    let seen = end.zip(edge).and_then(|(end, edge)| edge.circumstances(state, end));
     let login = device.and_then(|device| state.login_on(device));
     let login = login.filter(|login| login.user.map(Principal::User) == Some(principal));
     let client_type = if matches!(principal, Principal::Workload(_)) { "workload" } else { "client" }.to_owned();
@@ -551,7 +564,7 @@ pub(crate) fn of_program(
     principal: Principal,
     endpoint: &Endpoint,
 ) -> Circumstances {
-    let (now_ms, country) = (context.cluster.now_ms(), Some(policy::ELSEWHERE.to_owned()));
+    let (now_ms, country) = (past::now_ms(context, state), Some(policy::ELSEWHERE.to_owned()));
     let broker_region = state.broker(context.cluster.node()).map(|broker| broker.region).unwrap_or_default();
     let usual =
         Circumstances { now_ms, broker_region, country, ..Circumstances::default() }.with_token(state, principal);
@@ -564,10 +577,10 @@ pub(crate) fn of_program(
 /// Why a recorded token would not work at an endpoint now.
 fn unusable_token(context: &Context, state: &Applied, id: &str, endpoint: &Endpoint) -> Option<String> {
     let token = state.by_id::<selvedge_domain::rows::PortalToken>(id.parse().ok()?);
-    let Some(token) = token.filter(|token| !token.has_ended(state, context.cluster.now_ms())) else {
+    let Some(token) = token.filter(|token| !token.has_ended(state, past::now_ms(context, state))) else {
         return Some(format!("token {id} has expired or was revoked"));
     };
-    if token.valid_until_ms(state) <= context.cluster.now_ms() {
+    if token.valid_until_ms(state) <= past::now_ms(context, state) {
         return Some(format!("token {id} is suspended until its owner signs in with GitHub again"));
     }
     let application = state.by_id::<WebApplication>(token.application)?;
@@ -596,7 +609,7 @@ pub(crate) fn logged_in(
     principal: Principal,
     login: Option<Login>,
 ) -> Circumstances {
-    let now_ms = context.cluster.now_ms();
+    let now_ms = past::now_ms(context, state);
     let broker_region = state.broker(context.cluster.node()).map(|broker| broker.region).unwrap_or_default();
     let circumstances = Circumstances { now_ms, broker_region, auth_time_ms: Some(now_ms), ..Circumstances::default() };
     let Principal::User(user) = principal else { return circumstances };

@@ -23,6 +23,7 @@ use utoipa::IntoParams;
 use super::explain::{Asked, behind_portal, circumstances, endpoint, in_each_browser, is_phone, of_program, principal};
 use crate::Context;
 use crate::api::ROWS_MAX;
+use crate::api::audit::past;
 
 /// The application in question.
 #[derive(Deserialize, IntoParams)]
@@ -35,6 +36,8 @@ pub(crate) struct Application {
     port: u16,
     /// `tcp` (default) or `udp`.
     transport: Option<String>,
+    /// As of this time: RFC 3339, or a day for its end in UTC. By default now.
+    at: Option<String>,
 }
 
 /// Lists who can reach an application. Assumes that every user has just signed in. Ignores allow rules with conditions
@@ -47,7 +50,8 @@ pub(crate) async fn who_can(
     caller: Caller,
     Params(application): Params<Application>,
 ) -> Result<Json<WhoCan>, Problem> {
-    let Application { host, port, transport } = application;
+    let Application { host, port, transport, at } = application;
+    let state = past::state(&context, caller.scope.as_ref(), state, at.as_deref()).await?;
     let endpoint =
         endpoint(&behind_portal(&state, Asked { host: Some(host), port: Some(port), transport, ..Asked::default() }))?;
     let task = tokio::task::spawn_blocking(move || {
@@ -110,7 +114,7 @@ fn as_program(context: &Context, state: &Applied, principal: Principal, endpoint
         state.by_id::<WebApplication>(token.application).is_some_and(|row| row.endpoint(state).as_ref() == Ok(endpoint))
     };
     let is_program = match principal {
-        Principal::Workload(id) => state.portal_tokens_of(id, context.cluster.now_ms()).iter().any(is_for_it),
+        Principal::Workload(id) => state.portal_tokens_of(id, past::now_ms(context, state)).iter().any(is_for_it),
         other => matches!(other, Principal::Anonymous(_)),
     };
     is_program.then(|| of_program(context, state, principal, endpoint))
@@ -150,6 +154,8 @@ pub(crate) struct Whose {
     workload: Option<String>,
     /// ID of the user's device; if omitted, any on which the user is signed in.
     device: Option<String>,
+    /// As of this time: RFC 3339, or a day for its end in UTC. By default now.
+    at: Option<String>,
 }
 
 /// Lists what a user or workload can reach. Assumes that they have just signed in.
@@ -158,9 +164,11 @@ pub(crate) struct Whose {
 pub(crate) async fn what_can(
     State(context): State<Arc<Context>>,
     Seen(state): Seen,
+    caller: Caller,
     Params(whose): Params<Whose>,
 ) -> Result<Json<WhatCan>, Problem> {
-    let Whose { user, workload, device } = whose;
+    let Whose { user, workload, device, at } = whose;
+    let state = past::state(&context, caller.scope.as_ref(), state, at.as_deref()).await?;
     let principal = principal(&state, &Asked { user, workload, ..Asked::default() })?;
     let browser = if device.is_none() { in_each_browser(&context, &state, principal) } else { Vec::new() };
     let each = match device {

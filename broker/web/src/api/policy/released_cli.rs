@@ -30,14 +30,14 @@ pub(crate) fn is_before(version: u32, headers: &HeaderMap) -> bool {
     own().is_some_and(|own: u32| own < version)
 }
 
-/// Leaves out health checks, balancing and offline access, which [`keep_version_5`] puts back. Refuses what a saved file or a rollback
+/// Leaves out health checks, balancing, offline access and mail to owners, which [`keep_version_5`] puts back. Refuses what a saved file or a rollback
 /// must not lose.
 pub(crate) fn hide_version_5(object: &mut Object, is_earlier_revision: bool) -> Result<(), Problem> {
     object.delegated_to_mut().into_iter().for_each(String::clear);
     match object {
         Object::Group(it) => it.prune = None,
         Object::Segment(it) if !is_earlier_revision => {
-            (it.check, it.balance, it.weights, it.offline_for) = Default::default();
+            (it.check, it.balance, it.weights, it.offline_for, it.notify_owners) = Default::default();
         }
         _ if object.needs_version_5() => {
             let name = object.key().name;
@@ -57,6 +57,7 @@ pub(crate) fn keep_version_5(state: &State, object: &mut Object) -> Option<()> {
                 .find_map(|name| state.find::<Segment>(IndexKey::name(name)))?
                 .spec(state);
             (it.check, it.balance, it.weights, it.offline_for) = (old.check, old.balance, old.weights, old.offline_for);
+            it.notify_owners = old.notify_owners;
         }
         Object::PortalGroup(it) => it.region = state.find::<PortalGroup>(IndexKey::name(&it.name))?.spec.region,
         Object::Region(it) => it.audit_boundary = state.find::<Region>(IndexKey::name(&it.name))?.audit_boundary,

@@ -15,6 +15,7 @@ use serde::Deserialize;
 use utoipa::IntoParams;
 
 use crate::Context;
+use crate::api::audit::past;
 
 /// A connection between two programs.
 #[derive(Deserialize, IntoParams)]
@@ -29,6 +30,8 @@ pub(crate) struct TalkQuestion {
     port: u16,
     /// `tcp` (default) or `udp`.
     transport: Option<Protocol>,
+    /// As of this time: RFC 3339, or a day for its end in UTC. By default now.
+    at: Option<String>,
 }
 
 /// Explains whether one software identity may connect to another, and on how many hosts that is enforced.
@@ -37,14 +40,17 @@ pub(crate) struct TalkQuestion {
 pub(crate) async fn explain(
     State(context): State<Arc<Context>>,
     Seen(state): Seen,
+    caller: selvedge_broker_context::auth::Caller,
     Params(asked): Params<TalkQuestion>,
 ) -> Result<Json<TalkExplained>, Problem> {
+    let state = past::state(&context, caller.scope.as_ref(), state, asked.at.as_deref()).await?;
+    let now_ms = past::now_ms(&context, &state);
     let id = |name: &str| {
         let found = state.find::<Software>(IndexKey::name(name)).map(|row| row.id());
         found.ok_or_else(|| Problem::not_found(format!("software `{name}` not found")))
     };
     let (ends, transport) = ([id(&asked.software)?, id(&asked.to)?], asked.transport.unwrap_or(Protocol::Tcp));
-    let explain = move || review::explain(&state, ends, transport.into(), asked.port, context.cluster.now_ms());
+    let explain = move || review::explain(&state, ends, transport.into(), asked.port, now_ms);
     let review::Explained { talk, software: [from, to], hosts: (hosts_enforcing, hosts) } =
         tokio::task::spawn_blocking(explain).await.map_err(|error| Problem::internal(&error))?;
     let policies = talk.deciding.iter().map(|policy| policy.name.clone()).collect();

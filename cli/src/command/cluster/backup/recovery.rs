@@ -8,7 +8,9 @@ use anyhow::{Context as _, ensure};
 use selvedge_api::backups::NewRecoveryKey;
 use selvedge_broker::issuer::Issuer;
 use selvedge_broker::node::SnapshotHead;
-use selvedge_broker::web::backup::{RecoveryKey, SNAPSHOT, Unpacked};
+use selvedge_broker::web::backup::{
+    Bucket, RecoveryKey, SNAPSHOT, Storage, Unpacked, Wanted, fetch, has_later_changes,
+};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -96,31 +98,104 @@ pub(super) fn verify(args: &Verify) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Decrypts a backup for a restore, which also brings back its recovery key.
-pub fn unpack(file: &Path, recovery_key: &Path) -> anyhow::Result<(TempDir, Unpacked)> {
-    let unpacked = decrypt(file, recovery_key)?;
+/// Reads `--until`.
+pub fn until(text: &str) -> Result<u64, String> {
+    if text == "now" { Ok(u64::MAX) } else { selvedge_api::past::end_of(text) }
+}
+
+/// Decrypts a backup for a restore, which also brings back its recovery key. `from` is a file, a directory or a bucket,
+/// for which `configured` may have the credentials.
+pub async fn unpack(
+    from: &Path,
+    recovery_key: &Path,
+    until_ms: Option<u64>,
+    configured: Option<&Storage>,
+) -> anyhow::Result<(TempDir, Unpacked)> {
+    let unpacked = match wanted(from, until_ms, configured)? {
+        Some(wanted) => {
+            let dir = private_dir()?;
+            let backup = fetch(&wanted, recovery_key, dir.path()).await.with_context(|| unusable(from))?;
+            say_missing(&backup);
+            (dir, backup)
+        }
+        None => decrypt(from, recovery_key)?,
+    };
+    if until_ms.is_none() && from.is_file() && has_later_changes(&unpacked.1).await {
+        warn(format_args!(
+            "warning: later changes, which may include revocations, are stored next to this backup and are not used: \
+             name its directory instead of the file, or pass `--until`"
+        ));
+    }
     warn(format_args!(
         "note: new backups will be encrypted to `{}`; if you have replaced that recovery key since this backup, run \
          `selvedge backup init --rotate` as soon as the broker runs",
         recovery_key.display()
     ));
     warn(format_args!(
-        "note: if you have rotated the CA since this backup, rotate it again before you release anyone: see \
-         `selvedge help SE0141`"
+        "note: if you have rotated the CA since this backup, run `selvedge ca rotate --root-key FILE --after-restore` \
+         before you release anyone: see `selvedge help SE0141`"
     ));
     Ok(unpacked)
 }
 
+/// `None` for a single file.
+fn wanted(from: &Path, until_ms: Option<u64>, configured: Option<&Storage>) -> anyhow::Result<Option<Wanted>> {
+    if let Some(place) = from.to_str().and_then(|text| text.strip_prefix("s3://")) {
+        let (folder, backup) = match place.rsplit_once('/').filter(|(_, name)| name.ends_with(".backup")) {
+            Some((folder, name)) => (folder, Some(name.to_owned())),
+            None => (place, None),
+        };
+        let (name, prefix) = folder.split_once('/').unwrap_or((folder, ""));
+        let access = match configured {
+            Some(Storage::Bucket(bucket)) => bucket.clone(),
+            _ => bucket_from_variables()?,
+        };
+        let storage = Storage::Bucket(Bucket { name: name.to_owned(), prefix: prefix.to_owned(), ..access });
+        return Ok(Some(Wanted { storage, backup, until_ms }));
+    }
+    if from.is_dir() {
+        return Ok(Some(Wanted { storage: Storage::Directory(from.to_owned()), backup: None, until_ms }));
+    }
+    let file = std::path::absolute(from)?;
+    let backup = file.file_name().map(|name| name.to_string_lossy().into_owned());
+    Ok(until_ms.map(|_| Wanted { storage: Storage::Directory(file.with_file_name("")), backup, until_ms }))
+}
+
+/// Without a key, the library would ask the metadata service.
+fn bucket_from_variables() -> anyhow::Result<Bucket> {
+    let first = |names: [&str; 2]| names.into_iter().find_map(|name| std::env::var(name).ok());
+    ensure!(
+        std::env::var_os("AWS_ACCESS_KEY_ID").is_some(),
+        "to read a bucket, set `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`, and if needed `AWS_REGION` and \
+         `AWS_ENDPOINT_URL`; or copy the folder to this machine"
+    );
+    Ok(Bucket {
+        name: String::new(),
+        prefix: String::new(),
+        endpoint: first(["AWS_ENDPOINT_URL", "AWS_ENDPOINT"]),
+        region: first(["AWS_REGION", "AWS_DEFAULT_REGION"]).unwrap_or_else(|| "us-east-1".to_owned()),
+        access_key: None,
+    })
+}
+
 /// Decrypts a backup into a temporary directory, and names what it lacks.
 fn decrypt(file: &Path, recovery_key: &Path) -> anyhow::Result<(TempDir, Unpacked)> {
+    let dir = private_dir()?;
+    let backup = Unpacked::new(file, recovery_key, dir.path()).with_context(|| unusable(file))?;
+    say_missing(&backup);
+    Ok((dir, backup))
+}
+
+fn private_dir() -> anyhow::Result<TempDir> {
     use std::os::unix::fs::PermissionsExt as _;
     let dir = tempfile::Builder::new().permissions(std::fs::Permissions::from_mode(0o700)).tempdir();
-    let dir = dir.context("cannot create a temporary directory; `TMPDIR` names another place")?;
-    let backup = Unpacked::new(file, recovery_key, dir.path()).with_context(|| unusable(file))?;
+    dir.context("cannot create a temporary directory; `TMPDIR` names another place")
+}
+
+fn say_missing(backup: &Unpacked) {
     for missing in &backup.manifest.missing {
         warn(output::clean(&format!("note: the backup lacks {missing}")));
     }
-    Ok((dir, backup))
 }
 
 fn unusable(file: &Path) -> String {

@@ -39,6 +39,9 @@ pub struct Args {
     /// With `--finish` or `--rollback`: wait only for running brokers; machines that need an upgrade lose access
     #[arg(long, requires = "end", conflicts_with_all = START_OPTIONS)]
     force: bool,
+    /// After restoring a backup from before a rotation: take all steps that bring machines back, without waiting for any
+    #[arg(long, requires = "root_key", conflicts_with_all = ["end", "no_wait", "emergency", "dry_run"])]
+    after_restore: bool,
     /// Return as soon as the rotation or rollback has started
     #[arg(long, conflicts_with_all = ["finish", "force"])]
     no_wait: bool,
@@ -52,6 +55,9 @@ pub struct Args {
 }
 
 pub(crate) async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
+    if args.after_restore {
+        return after_restore(args, global).await;
+    }
     let ca = args.target.open(global)?;
     let mut latest: Verbatim<CaStatus> = ca.ask(CaRequest::Status).await?;
     if args.root.is_given() {
@@ -79,6 +85,45 @@ pub(crate) async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode>
         })?;
     }
     Ok(if is_done { ExitCode::SUCCESS } else { ExitCode::from(crate::NO) })
+}
+
+/// Machines that have dropped the restored CA cannot connect, and so cannot show that they are ready for another.
+async fn after_restore(mut args: Args, global: &Global) -> anyhow::Result<ExitCode> {
+    let mut ca = args.target.open(global)?;
+    ca.finalise().await?;
+    let started = Instant::now();
+    while let Err(error) = ca.history().await {
+        // An issuer publishes the CA just after finalising.
+        if is_denied(&error) || started.elapsed() >= OUTAGE_MAX {
+            return Err(error);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    let mut latest: Verbatim<CaStatus> = ca.ask(CaRequest::Status).await?;
+    // Machines that knew the new root accept only a CA that this root has named.
+    let again = args.root.new_root.clone().map(|key| RootArgs { root_key: Some(key), ..RootArgs::default() });
+    let mut rotations = [std::mem::take(&mut args.root)].into_iter().chain(again);
+    args.force = true;
+    loop {
+        if latest.is_in(CaPhase::Idle) {
+            let Some(root) = rotations.next() else { break };
+            latest = ca.ask(CaRequest::Rotate(root.successor(&ca.history().await?, None)?)).await?;
+        }
+        args.rollback = latest.is_in(CaPhase::RollingBack);
+        args.finish = !args.rollback;
+        let fingerprint = latest.authorities.first().context("the broker listed no CA")?.fingerprint.clone();
+        if !follow(&args, &ca, &EndRotation { fingerprint, force: true }, &mut latest).await? {
+            status::print(&latest)?;
+            return Ok(ExitCode::from(crate::NO));
+        }
+    }
+    status::print(&latest)?;
+    if !output::is_json() {
+        output::line(
+            "\nReplaced the restored CA. Machines return once you release them: see `selvedge cluster release --help`.",
+        )?;
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Reports progress until the command's goal is reached. Returns false if it stops waiting before that.

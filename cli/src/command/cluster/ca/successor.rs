@@ -10,7 +10,7 @@ use selvedge_proto::{private_file, tls};
 
 use crate::command::warn;
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 pub struct RootArgs {
     /// Start a rotation with the cluster's root key, which stays on this machine
     #[arg(long, value_name = "FILE")]

@@ -72,6 +72,25 @@ pub enum Ca {
 }
 
 impl Ca {
+    /// Finalises the upgrade to the first cluster version that can rotate its CA, if the cluster is below it.
+    pub async fn finalise(&mut self) -> anyhow::Result<()> {
+        const VERSION: u32 = 4;
+        match self {
+            Self::Api { client, .. } => {
+                let view: selvedge_api::cluster::ClusterView = client.read("/api/v1/cluster", &[]).await?;
+                if view.version < VERSION {
+                    let (path, body) = ("/api/v1/cluster/version", selvedge_api::cluster::Version { version: VERSION });
+                    let _: serde_json::Value =
+                        client.change(reqwest::Method::PUT, path, &body, crate::api::Wait::Committed).await?;
+                    warn(format_args!("finalised the upgrade to cluster version {VERSION}, which a rotation needs"));
+                }
+            }
+            #[cfg(feature = "broker")]
+            Self::Local { finalise, .. } => *finalise = true,
+        }
+        Ok(())
+    }
+
     pub async fn ask<T: DeserializeOwned>(&self, request: CaRequest) -> anyhow::Result<T> {
         match self {
             Self::Api { client, pin } => {

@@ -2,16 +2,16 @@
 //!
 //! These types require only what a restore needs, because a log receiver may have dropped or hashed any other field.
 
-use selvedge_domain::audit::{Change, lost};
-use selvedge_domain::decide::LaterPeople;
-use selvedge_domain::end_date::{self, Saved};
-use selvedge_domain::phone::Restriction;
-use selvedge_domain::rows::EnrolKind;
-use selvedge_domain::{Id, State};
+use super::people::LaterPeople;
+use crate::audit::{Change, lost};
+use crate::end_date::{self, Saved};
+use crate::phone::Restriction;
+use crate::rows::EnrolKind;
+use crate::{Id, State};
 use serde::Deserialize;
 use serde_json::Value;
 
-/// A saved [`crate::events::EventLine`].
+/// A saved event.
 #[derive(Debug, Deserialize)]
 pub struct SavedEvent {
     /// Its log position.
@@ -47,7 +47,7 @@ impl SavedEvent {
     }
 
     /// Adds what it says about users and their groups.
-    pub fn read_people(&self, state: &State, people: &mut LaterPeople) {
+    pub(super) fn read_people(&self, state: &State, people: &mut LaterPeople) {
         let id = |field: &str| Id::deserialize(&self.row[field]).ok();
         match (self.event.as_str(), self.row["table"].as_str(), id("id"), id("group")) {
             ("user.put", _, Some(user), _) => people.user_fields(self.id, user, &self.row),
@@ -147,7 +147,7 @@ pub struct MembersChanged {
     pub removed: Vec<u32>,
 }
 
-/// A saved [`crate::record::Record`].
+/// A saved audit record.
 #[derive(Debug, Deserialize)]
 #[serde(tag = "kind")]
 pub enum SavedRecord {
@@ -194,12 +194,13 @@ pub fn changes(line: &Value) -> Vec<Change> {
             change: text("change"),
             old,
             new,
+            ..Change::default()
         }
     };
-    record["changes"].as_array().into_iter().flatten().map(change).collect()
+    record["changes"].as_array().into_iter().flatten().filter(|it| it["continued"] != true).map(change).collect()
 }
 
-/// A saved [`crate::record::AdminChange`].
+/// A saved `admin.change` record.
 #[derive(Debug, Deserialize)]
 pub struct SavedChange {
     /// Who made it, such as `directory/1-7`.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use selvedge_domain::command::*;
-use selvedge_domain::decide::{BeginEpoch, Beyond, LaterPeople};
+use selvedge_domain::decide::{BeginEpoch, Beyond};
 use selvedge_domain::name::Host;
 use selvedge_domain::policy::{self, Context, PolicyIndex, Principal, Request};
 use selvedge_domain::rows::{self, Transport};
@@ -13,6 +13,8 @@ use selvedge_domain::segment::{Endpoint, SegmentIndex};
 use selvedge_domain::testing::{self, NODE, Replica};
 use selvedge_domain::{State, audit};
 use serde_json::{Value, json};
+
+use selvedge_domain::evidence::Evidence;
 
 const NAMES: [&str; 3] = ["ann", "bob", "cat"];
 const POLICIES: &str = "{kind: Group, name: blocked}
@@ -133,19 +135,15 @@ fn regroup(user: selvedge_domain::Id, joins: bool) -> Body {
 }
 
 fn of_state(saved: &State, later: &State) -> Beyond {
-    let mut people = LaterPeople::default();
-    people.read_state(saved, later);
-    let lost = audit::lost::between(saved, later).into_iter().map(|text| (later.position(), text)).collect();
-    let mut beyond = Beyond { lost, end_dates: selvedge_domain::end_date::between(saved, later), ..Beyond::default() };
-    people.compare(saved, &mut beyond);
-    beyond
+    let mut evidence = Evidence::default();
+    evidence.read_state(saved, later);
+    evidence.compare(saved)
 }
 
 fn of_lines(saved: &State, lines: &[Value]) -> Beyond {
-    let (mut people, mut beyond) = (LaterPeople::default(), Beyond::default());
-    lines.iter().for_each(|line| assert!(super::take(line, saved, &mut beyond, &mut people).unwrap()));
-    people.compare(saved, &mut beyond);
-    beyond
+    let mut evidence = Evidence::default();
+    lines.iter().for_each(|line| assert!(evidence.read_line(saved, line).unwrap()));
+    evidence.compare(saved)
 }
 
 fn restored(saved: &State, beyond: &Beyond) -> Replica {

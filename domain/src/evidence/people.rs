@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::epoch::Beyond;
 use crate::audit::{Change, json, lost};
 use crate::command::Disabled;
+use crate::decide::Beyond;
 use crate::decide::people::end_date::may_grant;
 use crate::end_date::Saved;
 use crate::policy::{CAUTIOUS_SINCE, is_there};
@@ -21,7 +21,7 @@ use crate::{Event, Id, State};
 
 /// Users and memberships as far as they are known. A missing field is unknown.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct LaterPeople {
+pub(super) struct LaterPeople {
     users: BTreeMap<Id, LaterUser>,
     /// The numbers by which events name members.
     numbers: BTreeMap<u32, Id>,
@@ -57,7 +57,7 @@ impl LaterPeople {
             }
             self.user_fields(at, user.id(), &json::row(&Event::UserPut(user)));
         }
-        for user in saved.rows::<User>() {
+        for user in saved.rows::<User>().filter(|user| !super::state::is_lost(later, user.id())) {
             let new = later.by_id::<User>(user.id());
             if new.is_none() {
                 self.user_removed(at, user.id());
