@@ -104,7 +104,8 @@ fn unnamed(lost: &State, indexed: &IndexedState<'_>, restored: &State, beyond: &
         let mut policies =
             names.flat_map(|name| [lost, restored].map(|it| it.find::<Policy>(IndexKey::name(name)))).flatten();
         let has_listed_part = |policy: Policy| {
-            if policy.template.contains("getTag") && is_listed("display_name") {
+            // Attributes come from a user's row, and from the claims of a directory's provider.
+            if policy.template.contains("getTag") && (is_listed("display_name") || is_listed("directory `")) {
                 return true;
             }
             let mut ids = policy.references.iter().flat_map(|it| it.id.iter().chain(&it.namesakes));
