@@ -147,8 +147,8 @@ async fn continue_session(role: &Role, link: &Link, request: &Request, leg: &Leg
     let answer = match &ready {
         Ok((held, ..)) => {
             let address = held.address();
-            let elsewhere = elsewhere(role, request, &address).await;
-            DialAnswer { address, elsewhere, taken: Some(held.taken()), ..answer }
+            let DialAnswer { elsewhere, same_server, .. } = compare(role, request, &address).await;
+            DialAnswer { address, elsewhere, same_server, taken: Some(held.taken()), ..answer }
         }
         Err(code) => DialAnswer { code: *code as u32, ..answer },
     };
@@ -300,9 +300,8 @@ async fn join(role: &Role, link: &Link, request: &Request, entry: &Entry, counts
     }
     let address = entry.address.get().map(|address| address.ip().to_string()).unwrap_or_default();
     let taken = request.leg.as_ref().map(|_| LegTaken::default());
-    let elsewhere = elsewhere(role, request, &address).await;
-    let answer =
-        DialAnswer { session, app_rtt_us, address: address.clone(), elsewhere, taken, ..DialAnswer::default() };
+    let compared = compare(role, request, &address).await;
+    let answer = DialAnswer { session, app_rtt_us, address: address.clone(), taken, ..compared };
     // Fails only if the stream has ended.
     let _ = link.send(from_end::Message::DialAnswer(answer)).await;
     let is_expected = |frame: &Frame| matches!(frame, Frame::Start(start) if request.agrees_with(start));
@@ -337,19 +336,22 @@ async fn join(role: &Role, link: &Link, request: &Request, entry: &Entry, counts
     Outcome::Ended(if matches!(ended, Ended::Cut) { entry.cut_code() } else { ended.code() })
 }
 
-/// Of the names that the broker wants compared, those that resolve in time, and not to the session's address.
-async fn elsewhere(role: &Role, request: &Request, address: &str) -> Vec<String> {
-    let Ok(own) = address.parse::<IpAddr>() else { return Vec::new() };
-    let differs = async |name: &String| {
+/// Sorts the names that the broker wants compared by whether they resolve to the session's address. Leaves out those
+/// that do not resolve in time.
+async fn compare(role: &Role, request: &Request, address: &str) -> DialAnswer {
+    let mut answer = DialAnswer::default();
+    let Some(own) = address.parse::<IpAddr>().ok().filter(|_| !request.compare.is_empty()) else { return answer };
+    let resolve = async |name: &String| {
         let host = Host::parse(name).ok()?;
         let found = timeout(COMPARE_TIMEOUT, role.resolve(&host, request.port)).await.ok()?.ok()?;
-        let differs = !found.is_empty() && found.iter().all(|it| it.ip().to_canonical() != own.to_canonical());
-        differs.then(|| name.clone())
+        let is_same = found.iter().any(|it| it.ip().to_canonical() == own.to_canonical());
+        (!found.is_empty()).then(|| (name.clone(), is_same))
     };
-    if request.compare.is_empty() {
-        return Vec::new();
+    let resolved = Box::pin(futures::future::join_all(request.compare.iter().map(resolve))).await;
+    for (name, is_same) in resolved.into_iter().flatten() {
+        if is_same { &mut answer.same_server } else { &mut answer.elsewhere }.push(name);
     }
-    Box::pin(futures::future::join_all(request.compare.iter().map(differs))).await.into_iter().flatten().collect()
+    answer
 }
 
 /// Checks the allow list, then opens the application and the hop at the same time.

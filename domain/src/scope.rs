@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::rows::{Delegation, Group, Login, Policy, Segment, SegmentGroup, User};
+use crate::rows::{Delegation, Group, Login, Policy, Revision, Row, Segment, SegmentGroup, User};
 use crate::spec::{Key, Kind, Object};
-use crate::state::{IndexKey, Shared, Table};
+use crate::state::{IndexKey, Shared, Table, decoded};
 use crate::{Actor, Id, Permission, Rejected, State};
 
 /// The delegations that one user leads.
@@ -116,6 +116,16 @@ impl State {
         };
         deleted.extend(objects.extract_if(.., names_one).map(|object| object.key()));
         deleted
+    }
+
+    /// The versions of policies or segments that users have replaced who are not administrators, as far as revisions are kept.
+    pub fn replaced_by_leads<R: Row>(&self) -> Vec<R> {
+        let is_administrator = |user: User| self.roles_of(&user).any(|it| it.permits(Permission::Manage));
+        let is_by_lead = |it: &Revision| {
+            it.actor == "user" && !it.actor_id.and_then(|id| self.by_id(id)).is_some_and(is_administrator)
+        };
+        let replaced = self.rows::<Revision>().filter(is_by_lead).flat_map(|it| it.replaced);
+        replaced.filter(|it| it.table == R::TABLE as u32 && !it.row.is_empty()).map(|it| decoded(&it.row)).collect()
     }
 
     /// Returns true if the members of a group are leads.

@@ -121,6 +121,8 @@ struct Lookup {
     zones: BTreeMap<String, bool>,
     /// The delegated segments that have host names, with those.
     delegated: Vec<(usize, Vec<Pattern>)>,
+    /// The delegated segments that an administrator has disabled, with their single hosts and addresses.
+    blocked: Vec<(usize, Vec<Host>)>,
 }
 
 #[derive(Clone, Debug)]
@@ -150,6 +152,10 @@ impl Entry {
         }
     }
 
+    fn is_sibling(&self, own: &Matched, endpoint: &Endpoint) -> bool {
+        self.confined_to == own.confined_to && self.has_port(endpoint.transport, endpoint.port)
+    }
+
     fn has_port(&self, transport: Transport, port: u16) -> bool {
         self.ports
             .iter()
@@ -175,6 +181,14 @@ impl Lookup {
         }
         if !segment.confined_to.is_empty() && !segment.hosts.is_empty() {
             self.delegated.push((at, segment.hosts.iter().filter_map(|host| Pattern::parse(host).ok()).collect()));
+        }
+        if !segment.confined_to.is_empty() && segment.disabled && !segment.disabled_by_lead {
+            let single = |target| match target {
+                Target::Host(Pattern::Exact(name)) => Some(Host::Name(name)),
+                Target::Network(it) if it.prefix_len() == it.max_prefix_len() => Some(Host::Address(it.addr())),
+                _ => None,
+            };
+            self.blocked.push((at, targets(&segment).into_iter().filter_map(single).collect()));
         }
         self.segments.push(Entry {
             id: segment.id(),
@@ -262,12 +276,34 @@ impl SegmentIndex {
     ) -> Vec<(Matched, &[Pattern])> {
         let entries = self.lookup.delegated.iter().map(|(at, hosts)| (&self.lookup.segments[*at], &hosts[..]));
         let is_sibling = |entry: &Entry| {
-            entry.confined_to == own.confined_to
-                && entry.has_port(endpoint.transport, endpoint.port)
-                && entry.groups.iter().chain([&entry.id]).any(|id| chosen(*id))
+            entry.is_sibling(own, endpoint) && entry.groups.iter().chain([&entry.id]).any(|id| chosen(*id))
         };
         let siblings = entries.filter(|(entry, _)| is_sibling(entry));
         siblings.map(|(entry, hosts)| (entry.matched_by(crate::policy::SAME_SERVER.to_owned()), hosts)).collect()
+    }
+
+    /// The host names, without wildcards, of the segments that have the same allotment as `own` and the endpoint's port.
+    pub(crate) fn sibling_names<'a>(&'a self, own: &Matched, endpoint: &Endpoint) -> impl Iterator<Item = &'a String> {
+        let is_sibling = move |at: usize| self.lookup.segments[at].is_sibling(own, endpoint);
+        let hosts = self.lookup.delegated.iter().filter(move |(at, _)| is_sibling(*at)).flat_map(|(_, hosts)| hosts);
+        hosts.filter_map(|host| if let Pattern::Exact(name) = host { Some(name) } else { None })
+    }
+
+    /// The segments among those that an administrator has disabled, each with its single hosts and addresses.
+    pub(crate) fn blocked_siblings<'a>(
+        &'a self,
+        own: &Matched,
+        endpoint: &Endpoint,
+    ) -> impl Iterator<Item = (Matched, &'a [Host])> {
+        let entries = self.lookup.blocked.iter().map(|(at, hosts)| (&self.lookup.segments[*at], &hosts[..]));
+        let siblings = entries.filter(move |(entry, _)| entry.is_sibling(own, endpoint));
+        siblings.map(|(entry, hosts)| (entry.matched_by(crate::policy::SAME_SERVER.to_owned()), hosts))
+    }
+
+    /// Returns true if one of these segments or segment groups has a delegated host name.
+    pub(crate) fn has_delegated_name(&self, ids: &[Id]) -> bool {
+        let entries = self.lookup.delegated.iter().map(|(at, _)| &self.lookup.segments[*at]);
+        entries.flat_map(|entry| entry.groups.iter().chain([&entry.id])).any(|id| ids.contains(id))
     }
 
     fn covering_in(

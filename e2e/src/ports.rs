@@ -29,6 +29,9 @@ pub fn use_own_loopback() {
 /// Returns ports on the test's loopback address. None is returned twice.
 pub fn free_ports<const N: usize>() -> [SocketAddr; N] {
     static NEXT: AtomicU16 = AtomicU16::new(PORTS.start);
+    // Tests of the first tier run side by side in one network namespace, and each starts at the same port.
+    let is_shared = std::env::var("NEXTEST_PROFILE").is_ok_and(|profile| profile.starts_with("fast"));
+    assert!(!is_shared || LOOPBACK.get() != Ipv4Addr::LOCALHOST, "call `use_own_loopback` first, on this thread");
     [(); N].map(|()| {
         let ports = std::iter::repeat_with(|| NEXT.fetch_add(1, Ordering::Relaxed));
         let mut addresses = ports.take_while(|port| PORTS.contains(port)).map(|port| (LOOPBACK.get(), port).into());

@@ -78,7 +78,11 @@ impl SavedEvent {
             (_, Some(kind)) => SavedRow::Enrolled(kind, EnrolledPut::deserialize(&self.row)?),
             ("user.put", _) => SavedRow::User(UserPut::deserialize(&self.row)?),
             ("deleted", _) => SavedRow::Deleted(Deleted::deserialize(&self.row)?),
-            ("members.changed", _) => SavedRow::Members(MembersChanged::deserialize(&self.row)?),
+            ("members.changed", _) => {
+                // Joining a denied group takes access away too.
+                Option::<Vec<u32>>::deserialize(&self.row["added"])?;
+                SavedRow::Members(MembersChanged::deserialize(&self.row)?)
+            }
             _ => return Ok(None),
         }))
     }

@@ -58,6 +58,9 @@ pub struct Context {
     /// Names of denied applications that the connector has found to lead to other addresses.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub elsewhere: Vec<String>,
+    /// Those that it has found to lead to this address.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub same_server: Vec<String>,
     /// Facts that are unknown, not absent.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unknown: BTreeSet<Fact>,
@@ -187,6 +190,7 @@ impl Context {
             auth_levels,
             resolved,
             elsewhere,
+            same_server,
             unknown,
             forwarded,
         } = self;
@@ -194,7 +198,7 @@ impl Context {
             && (broker_region, country, client_type) == (&later.broker_region, &later.country, &later.client_type)
             && (attested, posture, claimed) == (&later.attested, &later.posture, &later.claimed)
             && (claims, omitted, approvals) == (&later.claims, &later.omitted, &later.approvals)
-            && *elsewhere == later.elsewhere
+            && (elsewhere, same_server) == (&later.elsewhere, &later.same_server)
             && (auth_methods, auth_levels) == (&later.auth_methods, &later.auth_levels)
             && (resolved, unknown, forwarded) == (&later.resolved, &later.unknown, &later.forwarded)
     }

@@ -1,28 +1,96 @@
 //! How delegation limits a verdict.
 //!
-//! **Invariant:** an administrator's deny of a delegated application covers every other application of that team on the
-//! same port, unless the connector has found that all its names lead to other addresses. So a lead's alias evades nothing.
+//! **Invariant:** an administrator's deny of a delegated application or host covers every other host of that team on the
+//! same port, unless the connector has found that they lead to different addresses. So a lead's alias evades nothing.
+//! Disabling affects every user, so it covers only the hosts that the connector has found to be the same server.
 
 use std::collections::BTreeSet;
 
+use super::denied_hosts::reads_host;
 use super::evaluate::Subject;
 use super::index::Loaded;
-use super::{Fact, PolicyIndex, Reason, Request, Verdict};
+use super::{Context, Fact, PolicyIndex, Reason, Request, Verdict};
 use crate::State;
 use crate::name::{Host, Pattern};
 use crate::segment::{Endpoint, Matched, SegmentIndex};
 
 /// In a verdict, by what a denied application covers a request for its possible alias.
 pub const SAME_SERVER: &str = "the same server";
-/// Most names that a connector resolves for one session. The others count as aliases.
+/// Most names that a connector resolves for one session. The others count as aliases of what is denied.
 const COMPARED_NAMES_MAX: usize = 32;
 
-/// Returns true if an endpoint may be a server of another application of its team, which an administrator denies.
-pub fn has_possible_aliases(segments: &SegmentIndex, policies: &PolicyIndex, endpoint: &Endpoint) -> bool {
-    !denied_siblings(segments, policies, endpoint, &segments.matched(endpoint)).is_empty()
+/// What an administrator has restricted among the other hosts of an endpoint's team, on its port.
+#[derive(Default)]
+pub(super) struct Restricted<'a> {
+    /// Applications that a policy names.
+    pub denied: Vec<(Matched, &'a [Pattern])>,
+    /// Hosts that a policy's condition may single out.
+    pub hosts: Vec<Host>,
+    disabled: Vec<(Matched, &'a [Host])>,
 }
 
-/// The names that a connector must compare with a session's address, because they may be denied to its principal.
+impl<'a> Restricted<'a> {
+    /// `resolved` is the address of the endpoint, if it is known.
+    pub fn around(
+        segments: &'a SegmentIndex,
+        policies: &PolicyIndex,
+        endpoint: &Endpoint,
+        matched: &[Matched],
+        resolved: Option<Host>,
+    ) -> Self {
+        let Some(first) = matched.first().filter(|first| !first.confined_to.is_empty()) else { return Self::default() };
+        let Some(denied) = policies.denied() else { return Self::default() };
+        let mut found = Self { disabled: segments.blocked_siblings(first, endpoint).collect(), ..Self::default() };
+        if !denied.resources.is_empty() {
+            // A rule about a group that has both applies anyway.
+            let is_denied = |id| denied.resources.contains(&id) && id != first.segment && !first.groups.contains(&id);
+            found.denied = segments.siblings(first, endpoint, is_denied);
+        }
+        if !denied.hosts.is_empty() {
+            let is_of_team = |host: &&Host| match host {
+                Host::Address(address) => first.confined_to.iter().any(|network| network.contains(address)),
+                Host::Name(_) => {
+                    let other = segments.matched(&Endpoint { host: (*host).clone(), ..endpoint.clone() });
+                    other.first().is_some_and(|it| it.confined_to == first.confined_to)
+                }
+            };
+            let names = segments.sibling_names(first, endpoint).map(|name| Host::Name(name.clone()));
+            let alike = names.chain(resolved).filter(|host| denied.hosts.may_match(&host.to_string()));
+            let hosts = BTreeSet::from_iter(denied.hosts.hosts.iter().filter(is_of_team).cloned().chain(alike));
+            found.hosts = hosts.into_iter().filter(|host| *host != endpoint.host).collect();
+        }
+        found
+    }
+
+    /// Adds to a verdict what may be the server that a connector has reached for its request.
+    pub fn cover(self, context: &Context, verdict: &mut Verdict) {
+        let resolved = context.resolved.filter(|_| !context.unknown.contains(&Fact::Address));
+        let resolved = resolved.map(|address| address.to_canonical());
+        // A wildcard cannot be resolved.
+        let is_elsewhere = |host: &Pattern| matches!(host, Pattern::Exact(name) if context.elsewhere.contains(name));
+        let is_same = |host: &Host| match host {
+            Host::Name(name) => context.same_server.contains(name),
+            Host::Address(address) => resolved == Some(*address),
+        };
+        let may_be_same = |host: &Host| match host {
+            Host::Name(name) => !context.elsewhere.contains(name),
+            Host::Address(address) => resolved.is_none_or(|own| own == *address),
+        };
+        let disabled = self.disabled.into_iter().filter(|(_, hosts)| hosts.iter().any(is_same));
+        verdict.disabled_server = disabled.map(|(sibling, _)| sibling.name).next();
+        let denied = self.denied.into_iter().filter(|(_, hosts)| !hosts.iter().all(is_elsewhere));
+        verdict.covering.extend(denied.map(|(sibling, _)| sibling));
+        verdict.aliases = self.hosts.into_iter().filter(may_be_same).collect();
+    }
+}
+
+/// Returns true if an endpoint may be a server of another host of its team, which an administrator has restricted.
+pub fn has_possible_aliases(segments: &SegmentIndex, policies: &PolicyIndex, endpoint: &Endpoint) -> bool {
+    let found = Restricted::around(segments, policies, endpoint, &segments.matched(endpoint), None);
+    !(found.denied.is_empty() && found.hosts.is_empty() && found.disabled.is_empty())
+}
+
+/// The names that a connector must compare with a session's address, because they may be closed to its principal.
 pub fn names_to_compare(
     state: &State,
     segments: &SegmentIndex,
@@ -30,49 +98,44 @@ pub fn names_to_compare(
     principal: super::Principal,
     endpoint: &Endpoint,
 ) -> Vec<String> {
-    let matched = segments.matched(endpoint);
-    let siblings = denied_siblings(segments, policies, endpoint, &matched);
-    let subject = (!siblings.is_empty()).then(|| Subject::find(state, principal)).flatten();
-    let Some((subject, _)) = subject else { return Vec::new() };
-    let request = Request { principal, endpoint: endpoint.clone(), context: super::Context::default() };
-    let covering = siblings.iter().map(|(sibling, _)| sibling.clone()).collect();
-    let verdict = Verdict { covering, ..Verdict::denial(segments, policies, &request) };
-    let candidates = subject.candidates(policies, &verdict).into_iter().filter(|it| it.row.allow.is_none());
-    let named = BTreeSet::from_iter(candidates.flat_map(|it| &it.row.references).filter_map(|it| it.id));
-    let is_named = |it: &Matched| it.groups.iter().chain([&it.segment]).any(|id| named.contains(id));
-    let hosts = siblings.into_iter().filter(|(sibling, _)| is_named(sibling)).flat_map(|(_, hosts)| hosts);
-    let names = hosts.filter_map(|host| if let Pattern::Exact(name) = host { Some(name.clone()) } else { None });
-    names.take(COMPARED_NAMES_MAX).collect()
+    let names = closed_names(state, segments, policies, principal, endpoint).into_iter();
+    names.filter(|name| !name.starts_with('*')).take(COMPARED_NAMES_MAX).collect()
 }
 
-/// The denied applications whose server a connector may have reached for this request.
-pub(super) fn aliases(
+/// The names and wildcards of an endpoint's team that may be closed to a principal.
+pub(super) fn closed_names(
+    state: &State,
     segments: &SegmentIndex,
     policies: &PolicyIndex,
-    request: &Request,
-    matched: &[Matched],
-) -> impl Iterator<Item = Matched> {
-    // A wildcard cannot be resolved.
-    let is_elsewhere =
-        |host: &Pattern| matches!(host, Pattern::Exact(name) if request.context.elsewhere.contains(name));
-    let siblings = denied_siblings(segments, policies, &request.endpoint, matched).into_iter();
-    siblings.filter(move |(_, hosts)| !hosts.iter().all(is_elsewhere)).map(|(sibling, _)| sibling)
+    principal: super::Principal,
+    endpoint: &Endpoint,
+) -> Vec<String> {
+    let Restricted { denied, hosts, disabled } =
+        Restricted::around(segments, policies, endpoint, &segments.matched(endpoint), None);
+    let name = |host: &Host| if let Host::Name(name) = host { Some(name.clone()) } else { None };
+    let mut names = Vec::from_iter(disabled.iter().flat_map(|(_, hosts)| *hosts).filter_map(name));
+    let subject = (!denied.is_empty() || !hosts.is_empty()).then(|| Subject::find(state, principal)).flatten();
+    let Some((subject, _)) = subject else { return names };
+    let request = Request { principal, endpoint: endpoint.clone(), context: Context::default() };
+    let covering = denied.iter().map(|(sibling, _)| sibling.clone()).collect();
+    let verdict = Verdict { covering, ..Verdict::denial(segments, policies, &request) };
+    let mut candidates = subject.candidates(policies, &verdict);
+    candidates.retain(|it| it.row.allow.is_none());
+    let named = BTreeSet::from_iter(candidates.iter().flat_map(|it| &it.row.references).filter_map(|it| it.id));
+    let is_named = |it: &Matched| it.groups.iter().chain([&it.segment]).any(|id| named.contains(id));
+    let patterns = denied.into_iter().filter(|(sibling, _)| is_named(sibling)).flat_map(|(_, hosts)| hosts);
+    names.extend(patterns.map(Pattern::to_string));
+    if candidates.iter().any(|it| covers_aliases(it)) {
+        names.extend(hosts.iter().filter_map(name));
+    }
+    let mut seen = BTreeSet::new();
+    names.retain(|name| seen.insert(name.clone()));
+    names
 }
 
-fn denied_siblings<'a>(
-    segments: &'a SegmentIndex,
-    policies: &PolicyIndex,
-    endpoint: &Endpoint,
-    matched: &[Matched],
-) -> Vec<(Matched, &'a [Pattern])> {
-    let Some(first) = matched.first().filter(|first| !first.confined_to.is_empty()) else { return Vec::new() };
-    let denied = policies.denied_resources();
-    if denied.is_empty() {
-        return Vec::new();
-    }
-    // A rule about a group that has both applies anyway.
-    let is_denied = |id| denied.contains(&id) && id != first.segment && !first.groups.contains(&id);
-    segments.siblings(first, endpoint, is_denied)
+/// Returns true for an administrator's deny that must also be evaluated with the other hosts of a request's server.
+pub(super) fn covers_aliases(policy: &Loaded) -> bool {
+    policy.row.scope.is_none() && policy.forbids() && reads_host(&policy.row.template)
 }
 
 /// Returns false for a lead's policy if the most specific match is not in the lead's segment group.

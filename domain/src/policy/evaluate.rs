@@ -11,6 +11,7 @@ use utoipa::ToSchema;
 
 use super::cautious::{WIDER, folded};
 use super::context::{Approval, Reads, texts};
+use super::delegated::{Restricted, covers_aliases};
 use super::index::{Body, KINDS, Loaded, Scope};
 use super::template::Tags;
 use super::{Context, Fact, PolicyIndex, PolicyRef, Principal, Request, claims, clock};
@@ -37,6 +38,10 @@ pub struct Verdict {
     pub matched: Vec<Matched>,
     /// Other segments that contain the endpoint or its address. They count where a policy takes access away.
     pub covering: Vec<Matched>,
+    /// Other hosts of a team that may be the same server. They count where an administrator's deny compares the host.
+    pub aliases: Vec<Host>,
+    /// The application of a team that is the same server, and that an administrator has disabled.
+    pub disabled_server: Option<String>,
     /// The policies that determined the verdict.
     pub deciding: Vec<PolicyRef>,
     /// Why access is allowed or denied.
@@ -210,9 +215,7 @@ pub(super) fn judged_twice(
     subject: Result<Subject, Reason>,
 ) -> [Verdict; 2] {
     let [mut one, mut other] = sides.map(|(segments, policies)| Verdict::denial(segments, policies, request));
-    if (&one.matched, &one.covering, sides[0].1.is_cautious())
-        != (&other.matched, &other.covering, sides[1].1.is_cautious())
-    {
+    if !one.has_same_destination(&other) || sides[0].1.is_cautious() != sides[1].1.is_cautious() {
         return sides.map(|(segments, policies)| judged(segments, policies, request, subject.clone()));
     }
     let mut tags = sides[0].1.tags().clone();
@@ -232,23 +235,23 @@ impl Verdict {
     pub(super) fn denial(segments: &SegmentIndex, policies: &PolicyIndex, request: &Request) -> Self {
         let Request { endpoint, context, .. } = request;
         let mut matched = segments.matched(endpoint);
-        let mut covering = Vec::new();
+        let (mut covering, mut restricted) = (Vec::new(), Restricted::default());
         if policies.is_cautious() {
             covering = segments.covering(endpoint, &endpoint.host, &matched);
-            if let Some(address) = context.resolved {
-                covering.extend(segments.covering(endpoint, &Host::Address(address.to_canonical()), &matched));
-            } else if context.unknown.contains(&Fact::Address) {
+            let resolved = context.resolved.map(|address| Host::Address(address.to_canonical()));
+            if context.unknown.contains(&Fact::Address) {
                 covering.extend(segments.covering_any_address(endpoint, &matched));
-            }
-            if context.resolved.is_some() || context.unknown.contains(&Fact::Address) {
-                covering.extend(super::delegated::aliases(segments, policies, request, &matched));
+                restricted = Restricted::around(segments, policies, endpoint, &matched, None);
+            } else if let Some(address) = &resolved {
+                covering.extend(segments.covering(endpoint, address, &matched));
+                restricted = Restricted::around(segments, policies, endpoint, &matched, resolved);
             }
         }
         // A wider application that is disabled counts only where it takes access away.
         if !matched.is_empty() {
             covering.extend(matched.extract_if(1.., |segment| segment.disabled));
         }
-        Self {
+        let mut verdict = Self {
             allowed: false,
             simulated_differs: None,
             segment: None,
@@ -259,7 +262,17 @@ impl Verdict {
             good_until_ms: u64::MAX,
             matched,
             covering,
-        }
+            aliases: Vec::new(),
+            disabled_server: None,
+        };
+        restricted.cover(context, &mut verdict);
+        verdict
+    }
+
+    /// Returns true if policies see the same applications and hosts in both.
+    pub(super) fn has_same_destination(&self, other: &Self) -> bool {
+        (&self.matched, &self.covering, &self.aliases, &self.disabled_server)
+            == (&other.matched, &other.covering, &other.aliases, &other.disabled_server)
     }
 }
 
@@ -272,7 +285,7 @@ fn prepare<'a>(
     request: &'a Request,
     verdict: &Verdict,
 ) -> Result<Asked<'a>, Reason> {
-    if verdict.matched.first().is_some_and(|segment| segment.disabled) {
+    if verdict.matched.first().is_some_and(|segment| segment.disabled) || verdict.disabled_server.is_some() {
         return Err(Reason::ApplicationDisabled);
     }
     if verdict.matched.is_empty() {
@@ -485,6 +498,7 @@ pub(super) struct Asked<'a> {
     /// Names of the facts that are unknown.
     pub unknown: BTreeSet<String>,
     covering: Vec<Matched>,
+    aliases: Vec<Host>,
 }
 
 impl<'a> Asked<'a> {
@@ -518,6 +532,7 @@ impl<'a> Asked<'a> {
             is_cautious,
             unknown,
             covering: verdict.covering.clone(),
+            aliases: verdict.aliases.clone(),
         })
     }
 
@@ -604,7 +619,13 @@ impl<'a> Asked<'a> {
             Ok(body) if !self.counts(body) => Outcome::Unsatisfied,
             Ok(body) => {
                 let alone = body.cautious.as_ref().filter(|_| self.is_cautious).unwrap_or(&body.alone);
-                self.evaluate(alone, entities, body.reads)
+                let own = self.evaluate(alone, entities, body.reads);
+                let is_denied_as = |host: &Host| {
+                    let request = self.request(&Endpoint { host: host.clone(), ..self.endpoint.clone() }, body.reads);
+                    request.ok().is_none_or(|request| outcome(&request, alone, entities) != Outcome::Unsatisfied)
+                };
+                let may_be_evaded = own == Outcome::Unsatisfied && !self.aliases.is_empty() && covers_aliases(loaded);
+                if may_be_evaded && self.aliases.iter().any(is_denied_as) { Outcome::Satisfied } else { own }
             }
             Err(broken) => Outcome::Failed(broken.to_string()),
         }
@@ -631,14 +652,16 @@ impl<'a> Asked<'a> {
     }
 
     fn evaluate(&self, alone: &PolicySet, entities: &Entities, reads: Reads) -> Outcome {
-        match self.requests[reads as usize].get_or_init(|| self.request(reads).map_err(|error| error.to_string())) {
+        let request = || self.request(self.endpoint, reads).map_err(|error| error.to_string());
+        match self.requests[reads as usize].get_or_init(request) {
             Ok(request) => outcome(request, alone, entities),
             Err(message) => Outcome::Failed(message.clone()),
         }
     }
 
-    fn request(&self, reads: Reads) -> Result<cedar_policy::Request, Box<dyn std::error::Error>> {
-        let context = self.context.to_cedar(self.endpoint, self.tags, self.approval, &self.unknown, reads)?;
+    /// `observed` is the endpoint that conditions see.
+    fn request(&self, observed: &Endpoint, reads: Reads) -> Result<cedar_policy::Request, Box<dyn std::error::Error>> {
+        let context = self.context.to_cedar(observed, self.tags, self.approval, &self.unknown, reads)?;
         let action = if self.is_egress { EGRESS.clone() } else { CONNECT.clone() };
         let principal = uid(self.subject.kind, self.subject.id);
         Ok(cedar_policy::Request::new(principal, action, endpoint_uid(self.endpoint), context, None)?)

@@ -233,6 +233,16 @@ pub(super) fn explained(
     {
         subject.explain_phone(state, &device, &mut explanation);
     }
+    if let Some(name) = &verdict.disabled_server {
+        explanation.message = format!("it is the same server as the disabled application `{name}`");
+    }
+    if verdict.allowed && request.context.resolved.is_none() {
+        let closed = super::delegated::closed_names(state, segments, policies, request.principal, &request.endpoint);
+        if !closed.is_empty() {
+            let names = crate::words::some_of(&Vec::from_iter(closed.iter().map(|name| format!("`{name}`"))));
+            explanation.message += &format!(", unless it is the same server as {names}");
+        }
+    }
     if matches!(explanation.reason, Reason::ApplicationDisabled | Reason::NotForPhones) {
         // Released programs cannot read the new codes.
         explanation.reason = Reason::NoPermit;

@@ -39,8 +39,16 @@ pub struct PolicyIndex {
     talk: OrdMap<Id, rows::Policy>,
     /// Policies that have tests.
     tested: OrdSet<Id>,
-    /// See [`Self::denied_resources`]; none before [`Feature::AliasDenies`].
-    denied_resources: Option<OnceLock<BTreeSet<Id>>>,
+    /// None before [`Feature::AliasDenies`].
+    denied: Option<OnceLock<Denied>>,
+}
+
+/// What administrators' policies take access away from.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Denied {
+    /// Segments and segment groups.
+    pub resources: BTreeSet<Id>,
+    pub hosts: super::denied_hosts::DeniedHosts,
 }
 
 type ByResource = BTreeMap<Scope, Vec<Arc<Loaded>>>;
@@ -152,8 +160,8 @@ impl PolicyIndex {
     pub fn rebuild(&self, state: &State) -> Self {
         let (is_cautious, rows) = (state.version() >= CAUTIOUS_SINCE, state.snapshot_of(Table::Policy));
         let (gone, new) = (self.rows.rows_not_in::<rows::Policy>(&rows), rows.rows_not_in(&self.rows));
-        let denied_resources = state.supports(Feature::AliasDenies).then(OnceLock::new);
-        let mut index = Self { revision: super::revision(state), is_cautious, rows, denied_resources, ..self.clone() };
+        let denied = state.supports(Feature::AliasDenies).then(OnceLock::new);
+        let mut index = Self { revision: super::revision(state), is_cautious, rows, denied, ..self.clone() };
         let gone: Vec<Arc<Loaded>> = gone.iter().filter_map(|row| index.remove(row.id())).collect();
         if gone.iter().any(|loaded| loaded.tags != Tags::default()) {
             index.tags = Tags::default();
@@ -165,9 +173,8 @@ impl PolicyIndex {
 
     /// An index of other policies, for the same revision.
     pub(super) fn with_only(&self, rows: impl Iterator<Item = rows::Policy>) -> Self {
-        let denied_resources = self.denied_resources.as_ref().map(|_| OnceLock::new());
-        let mut index =
-            Self { revision: self.revision, is_cautious: self.is_cautious, denied_resources, ..Self::default() };
+        let denied = self.denied.as_ref().map(|_| OnceLock::new());
+        let mut index = Self { revision: self.revision, is_cautious: self.is_cautious, denied, ..Self::default() };
         rows.for_each(|row| index.insert(row));
         index
     }
@@ -228,19 +235,19 @@ impl PolicyIndex {
         self.talk.values()
     }
 
-    /// The segments and segment groups through which an administrator's policy can take access away.
-    pub(super) fn denied_resources(&self) -> &BTreeSet<Id> {
-        static NONE: BTreeSet<Id> = BTreeSet::new();
+    /// What administrators' policies take access away from; none if that covers no aliases yet.
+    pub(super) fn denied(&self) -> Option<&Denied> {
         let find = || {
-            let mut denied = BTreeSet::new();
+            let mut denied = Denied::default();
             for row in self.all().map(|it| &it.row).filter(|row| row.scope.is_none() && row.allow.is_none()) {
                 let effects = super::Effects::of(&row.template);
                 let places = row.references.iter().enumerate().filter(|(_, it)| it.kind.starts_with("Segment"));
-                denied.extend(places.filter(|(at, _)| !effects.admits(*at)).filter_map(|(_, it)| it.id));
+                denied.resources.extend(places.filter(|(at, _)| !effects.admits(*at)).filter_map(|(_, it)| it.id));
+                denied.hosts.add(&row.template);
             }
             denied
         };
-        self.denied_resources.as_ref().map_or(&NONE, |known| known.get_or_init(find))
+        Some(self.denied.as_ref()?.get_or_init(find))
     }
 
     /// Returns true if any policy has tests.

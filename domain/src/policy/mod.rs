@@ -25,6 +25,7 @@ mod compile;
 mod context;
 mod delegated;
 mod denied;
+mod denied_hosts;
 mod disabled;
 pub mod effects;
 mod entitlement;

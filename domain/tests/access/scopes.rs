@@ -86,7 +86,7 @@ fn no_lead_evades_a_deny_or_redirects_a_publication_with_what_they_have_prepared
         let alias = ["hosts: [alias.pay.test]", "hosts: ['*.a.pay.test']", "networks: [10.1.0.5]"][seed as usize % 3];
         assert!(team.lead_can(put(&segment("new", alias, 443))));
         let is_published = seed.is_multiple_of(2);
-        team.admin(put(if is_published { PUBLISHED } else { DENIES[0] }));
+        team.admin(put(if is_published { PUBLISHED } else { DENIES[seed as usize / 6] }));
         let published = |team: &Team| {
             let state = &team.replica.state;
             state.rows::<selvedge_domain::rows::WebApplication>().next().map(|it| it.endpoint(state))
@@ -99,7 +99,7 @@ fn no_lead_evades_a_deny_or_redirects_a_publication_with_what_they_have_prepared
             evasion.or((published(&team) != before).then_some("redirected"))
         })
     };
-    let found = |version| std::collections::BTreeSet::from_iter((0..12).filter_map(|seed| violation(version, seed)));
+    let found = |version| std::collections::BTreeSet::from_iter((0..30).filter_map(|seed| violation(version, seed)));
     assert_eq!(found(4), ["evaded", "redirected"].into());
     assert_eq!(found(selvedge_domain::decide::VERSION), [].into());
 }
@@ -119,6 +119,37 @@ fn a_deny_leaves_the_teams_other_servers_and_users_alone() {
     let context = Context { resolved: SERVER.parse().ok(), elsewhere: asked(team.bob), ..Context::default() };
     let request = Request { principal: Principal::User(team.bob), endpoint: endpoint.clone(), context };
     assert!(policy::decide(state, &segments, &team.policies, &request).allowed);
+}
+
+#[test]
+fn every_kind_of_restriction_spares_other_servers_and_is_announced() {
+    let by_address = DENIES[2].replace("db.pay.test", SERVER);
+    for deny in [DENIES[0], DENIES[2], DENIES[3], DENIES[4], &by_address, &DENIES[3].replace("db.*", "10.1.*.5")] {
+        let mut team = Team::new();
+        assert!(team.lead_can(put(&segment("wiki", "hosts: [wiki.pay.test]", 443))));
+        let before = team.replica.state.clone();
+        team.admin(put(deny));
+        let reached = [SERVER, "10.1.0.6"].map(|address| team.allows(team.bob, "wiki.pay.test", address));
+        assert_eq!(reached, [false, true], "{deny}");
+        if deny.contains("10.1.") {
+            continue;
+        }
+        let state = &team.replica.state;
+        let endpoint = Endpoint { host: Host::parse("wiki.pay.test").unwrap(), port: 443, transport: Transport::Tcp };
+        let request = Request { principal: Principal::User(team.bob), endpoint, context: Context::default() };
+        let message = policy::explain(state, &SegmentIndex::build(state), &team.policies, &request).message;
+        assert!(message.ends_with("unless it is the same server as `db.pay.test`"), "{deny}: {message}");
+        let wiki = policy::effects::Target::Application("wiki".to_owned());
+        assert_eq!(crate::effects::between(state, &before).contains(&wiki), deny != DENIES[4], "{deny}");
+    }
+}
+
+#[test]
+fn a_disabled_wildcard_or_network_closes_nothing_else() {
+    let mut team = Team::new();
+    assert!(team.lead_can(put(&segment("wide", "hosts: ['*.a.pay.test'], networks: [10.1.0.0/24]", 443))));
+    team.admin(disable("wide", true));
+    assert!(team.allows(team.bob, "db.pay.test", SERVER));
 }
 
 #[test]
@@ -413,8 +444,11 @@ impl Team {
         let mut context = Context { resolved: resolved.parse().ok(), ..Context::default() };
         context.unknown.extend(context.resolved.is_none().then_some(Fact::Address));
         let endpoint = Endpoint { host: Host::parse(host).unwrap(), port: 443, transport: Transport::Tcp };
+        let segments = SegmentIndex::build(state);
+        let compared = policy::names_to_compare(state, &segments, &self.policies, Principal::User(user), &endpoint);
+        *if resolved == SERVER { &mut context.same_server } else { &mut context.elsewhere } = compared;
         let request = Request { principal: Principal::User(user), endpoint, context };
-        policy::decide(state, &SegmentIndex::build(state), &self.policies, &request).allowed
+        policy::decide(state, &segments, &self.policies, &request).allowed
     }
 }
 

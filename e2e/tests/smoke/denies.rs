@@ -161,7 +161,15 @@ fn a_deny_of_a_delegated_application_covers_other_names_of_its_server() {
     let ann = shop.deployment.client("ann", "ann@test.example");
     let answers = |shop: &Shop, host: &str| shop.nc(&ann, host, shop.app.port()).0 == "HELLO\n";
     wait("the connector", || answers(&shop, "alias.pay.internal") && answers(&shop, "127.0.0.1"));
-    apply(&shop, &["{kind: Policy, name: no, deny: {users: [ann@test.example], segments: [db]}}"]);
+    shop.deployment.ok(&["app", "disable", "db"]);
+    assert!(!answers(&shop, "alias.pay.internal") && !answers(&shop, "127.0.0.1"));
+    shop.deployment.ok(&["app", "enable", "db"]);
+    let by_host = r#"forbid(principal, action, resource) when { context.observed.host like "db.*" };"#;
+    apply(&shop, &[&format!("{{kind: Policy, name: no, cedar: '{by_host}'}}")]);
+    assert!(!answers(&shop, "alias.pay.internal") && !answers(&shop, "127.0.0.1"));
+    shop.deployment.ok(&["policy", "delete", "no"]);
+    let effect = apply(&shop, &["{kind: Policy, name: no, deny: {users: [ann@test.example], segments: [db]}}"]);
+    assert!(effect.contains("may lose") && effect.contains("alias"), "{effect}");
     assert!(!answers(&shop, "alias.pay.internal") && !answers(&shop, "127.0.0.1"));
     let record = shop.deployment.ok(&["audit", "query", "--verdict", "denied", "--json"]);
     assert!(record.contains("which may be a server of `db`"), "{record}");

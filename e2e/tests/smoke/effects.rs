@@ -1,10 +1,11 @@
 //! Commands say who gains and who loses access.
 
 use selvedge_e2e::shop::Shop;
-use selvedge_e2e::{said, text};
+use selvedge_e2e::{said, text, use_own_loopback};
 
 #[test]
 fn diff_members_deletions_and_rollbacks_say_who_gains_and_loses() {
+    use_own_loopback();
     let Shop { deployment, .. } = Shop::prepare(1);
     let file = deployment.path("change.yaml");
     let diff = |policy: &str, option: &str| {
@@ -27,6 +28,8 @@ fn diff_members_deletions_and_rollbacks_say_who_gains_and_loses() {
         let output = deployment.says(words);
         assert!(output.contains(expected), "{words}: {output}");
     };
+    says("group remove-member temps ann@test.example", "`ann@test.example` was not a member of `temps`");
+    says("group remove-member temps ann@test.example", "nothing changed");
     says("group add-member temps ann@test.example", "1 user loses shop (denied by `no`; group `temps`)");
     says(
         &format!("revision rollback {revision} --dry-run"),
@@ -37,6 +40,7 @@ fn diff_members_deletions_and_rollbacks_say_who_gains_and_loses() {
 
 #[test]
 fn a_group_that_an_invitation_created_is_exported_and_rolled_back_but_not_pruned() {
+    use_own_loopback();
     let Shop { deployment, .. } = Shop::prepare(1);
     deployment.ok(&["user", "create", "kim", "--group", "temps"]);
     deployment.apply_lines("{kind: Policy, name: temps, allow: {groups: [temps], segments: [shop]}}");

@@ -252,6 +252,9 @@ pub struct Invited {
 /// A change of a user's groups.
 #[derive(Clone, Serialize, Deserialize, ToSchema)]
 pub struct Regrouped {
+    /// True if the user was already in every added group, and in none of the removed ones.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unchanged: bool,
     /// Who gains and who loses access.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<crate::effects::AccessEffects>,

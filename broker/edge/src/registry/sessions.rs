@@ -42,8 +42,8 @@ pub(crate) struct Session {
     pub(crate) dialled: OnceLock<Endpoint>,
     /// What its connector has resolved the name to.
     pub(crate) resolved: Mutex<Option<Resolved>>,
-    /// Names of denied applications that its connector has resolved to other addresses.
-    pub(crate) elsewhere: Mutex<Vec<String>>,
+    /// Of the names that its connector has compared with its address: those that differ, and those that are the same.
+    pub(crate) compared: Mutex<(Vec<String>, Vec<String>)>,
     /// Set if a policy denies that address.
     pub(crate) denied_address: OnceLock<Box<DeniedAddress>>,
     pub(crate) program: Option<String>,
@@ -145,7 +145,7 @@ impl Session {
             code: OnceLock::new(),
             dialled: OnceLock::new(),
             resolved: Mutex::default(),
-            elsewhere: Mutex::default(),
+            compared: Mutex::default(),
             lacking: OnceLock::new(),
             denied_address: OnceLock::new(),
             reported: OnceLock::new(),

@@ -342,8 +342,8 @@ async fn ask(
             })?;
             let reply = reply.into_inner();
             let session = session.id.to_be_bytes().to_vec();
-            let DialReply { code, app_rtt_us, address, taken, elsewhere } = reply;
-            Ok(DialAnswer { session, code, app_rtt_us, address, taken, elsewhere, leg: 0 })
+            let DialReply { code, app_rtt_us, address, taken, elsewhere, same_server } = reply;
+            Ok(DialAnswer { session, code, app_rtt_us, address, taken, elsewhere, same_server, leg: 0 })
         }
     }
 }

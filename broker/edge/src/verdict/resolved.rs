@@ -16,7 +16,7 @@ impl Edge {
     /// Takes the address that a connector has connected to, and cuts the session if a policy denies that.
     pub(crate) fn judge_resolved(&self, session: &Session, answer: DialAnswer) -> Result<(), SessionCode> {
         let address: Option<IpAddr> = answer.address.parse().ok();
-        *session.elsewhere.lock() = answer.elsewhere;
+        *session.compared.lock() = (answer.elsewhere, answer.same_server);
         // Stored before the state is read, so that a change that is not in this state finds it.
         *session.resolved.lock() = Some(address.map_or(Resolved::Unknown, Resolved::Address));
         let state = self.ground.state();
@@ -29,8 +29,10 @@ impl Edge {
         }
         let address =
             address.map_or("an address that its connector is too old to report".to_owned(), |it| it.to_string());
-        let detail = match verdict.covering.iter().find(|it| it.by == policy::SAME_SERVER) {
-            Some(denied) => format!("the name resolves to {address}, which may be a server of `{}`", denied.name),
+        let denied = verdict.covering.iter().find(|it| it.by == policy::SAME_SERVER).map(|it| it.name.clone());
+        let alias = || verdict.aliases.first().map(Host::to_string);
+        let detail = match verdict.disabled_server.clone().or(denied).or_else(alias) {
+            Some(denied) => format!("the name resolves to {address}, which may be a server of `{denied}`"),
             None => format!("the name resolves to {address}"),
         };
         let inputs = self.inputs_of(&state, request.principal, &request.context);
@@ -97,7 +99,7 @@ impl Edge {
         }
         let mut context =
             session.caller.context(state, self.ground.now_ms(), self.region_of(session), session.program.clone());
-        context.elsewhere.clone_from(&session.elsewhere.lock());
+        (context.elsewhere, context.same_server) = session.compared.lock().clone();
         match resolved {
             Resolved::Address(address) => context.resolved = Some(address),
             Resolved::Unknown => drop(context.unknown.insert(Fact::Address)),

@@ -76,12 +76,14 @@ pub async fn fetch(wanted: &Wanted, recovery_key: &Path, dir: &Path) -> Result<U
 }
 
 /// Returns true if the folder of a backup has later changes of its cluster.
-pub async fn has_later_changes(backup: &Unpacked) -> bool {
+///
+/// **Errors** if they cannot be listed.
+pub async fn has_later_changes(backup: &Unpacked) -> io::Result<bool> {
     let name = backup.file.file_name().unwrap_or_default().to_string_lossy();
     let prefix = cluster_prefix(name.strip_prefix("selvedge-").unwrap_or_default());
     let storage = Storage::Directory(backup.file.with_file_name("")).changes();
-    let pieces = list_pieces(&storage, &prefix).await.unwrap_or_default();
-    pieces.iter().any(|(it, _)| it.time_ms > backup.manifest.time_ms)
+    let pieces = list_pieces(&storage, &prefix).await?;
+    Ok(pieces.iter().any(|(it, _)| it.time_ms > backup.manifest.time_ms))
 }
 
 async fn list_pieces(storage: &Storage, prefix: &str) -> io::Result<Vec<(PieceName, String)>> {

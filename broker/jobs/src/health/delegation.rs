@@ -1,11 +1,11 @@
 //! Reports team leads who were deleted or whose invitation no longer works, and denies that a lead may evade.
 
 use selvedge_api::health::{Finding, FindingKind, Subject};
-use selvedge_domain::State;
 use selvedge_domain::policy::{is_there, name_now};
 use selvedge_domain::rows::{Account, Delegation, Policy, PortRange, Reference, Segment, User};
 use selvedge_domain::spec::Object;
 use selvedge_domain::state::{IndexKey, Table};
+use selvedge_domain::{Feature, State};
 
 /// Most applications that one warning names.
 const ALIASES_NAMED_MAX: usize = 10;
@@ -55,12 +55,14 @@ fn voided_invitation(before: &State, after: &State, account: &Account) -> Option
 }
 
 /// Warns when a delegated application is denied or disabled, but others on its ports are not. Only connectors know
-/// whether those lead to the same server. From then on, the lead cannot add more.
+/// whether those lead to the same server. Once denies cover it, the comparison of states reports them instead.
 fn possible_aliases(before: &State, after: &State, objects: &[&Object]) -> Vec<String> {
     if after.count(Table::Delegation) == 0 {
         return Vec::new();
     }
+    let is_covered = after.supports(Feature::AliasDenies);
     let denies = Vec::from_iter(objects.iter().filter_map(|object| match object {
+        Object::Policy(_) if is_covered => None,
         Object::Policy(written) => after.find::<Policy>(IndexKey::name(&written.name)).filter(Policy::is_deny),
         _ => None,
     }));
@@ -72,7 +74,7 @@ fn possible_aliases(before: &State, after: &State, objects: &[&Object]) -> Vec<S
         let open = || team().filter(|it| !is_blocked(it));
         for segment in team().filter(|it| is_blocked(it)) {
             if !before.by_id::<Segment>(segment.id()).is_some_and(|old| is_blocked(&old)) {
-                warnings.extend(alias_warning("you are disabling", segment, open()));
+                warnings.extend(alias_warning("you are disabling", segment, open(), is_covered));
             }
         }
         for policy in &denies {
@@ -81,14 +83,19 @@ fn possible_aliases(before: &State, after: &State, objects: &[&Object]) -> Vec<S
             let cause = format!("policy `{}` covers", policy.name);
             // A denied network covers its aliases.
             for segment in team().filter(|it| is_named(it) && !it.hosts.is_empty()) {
-                warnings.extend(alias_warning(&cause, segment, open().filter(|it| !is_named(it))));
+                warnings.extend(alias_warning(&cause, segment, open().filter(|it| !is_named(it)), false));
             }
         }
     }
     warnings
 }
 
-fn alias_warning<'a>(cause: &str, segment: &Segment, others: impl Iterator<Item = &'a Segment>) -> Option<String> {
+fn alias_warning<'a>(
+    cause: &str,
+    segment: &Segment,
+    others: impl Iterator<Item = &'a Segment>,
+    is_covered: bool,
+) -> Option<String> {
     let is_shared = |range: &PortRange| {
         segment
             .ports
@@ -98,12 +105,16 @@ fn alias_warning<'a>(cause: &str, segment: &Segment, others: impl Iterator<Item 
     let mut aliases = others.filter(|other| other.ports.iter().any(is_shared));
     let names = Vec::from_iter(aliases.by_ref().take(ALIASES_NAMED_MAX).map(|it| format!("`{}`", it.name))).join(", ");
     let more = if aliases.next().is_some() { " and more" } else { "" };
-    (!names.is_empty()).then(|| {
-        format!(
-            "{cause} the delegated application `{}`, but its lead may have another name for the same server \
-             ({names}{more}): to be sure, deny its application group or its address",
-            segment.name
-        )
+    let (name, names) = (&segment.name, Some(names).filter(|names| !names.is_empty())?);
+    Some(match is_covered {
+        true => format!(
+            "{cause} the delegated application `{name}`: the team's others on its ports ({names}{more}) stop working \
+             too if they have the same address"
+        ),
+        false => format!(
+            "{cause} the delegated application `{name}`, but its lead may have another name for the same server \
+             ({names}{more}): to be sure, deny its application group or its address"
+        ),
     })
 }
 
@@ -128,7 +139,7 @@ mod tests {
 
     #[test]
     fn denying_or_disabling_a_delegated_application_names_its_possible_aliases() {
-        let mut replica = Replica::new();
+        let mut replica = Replica::of_version(4);
         replica.done(replica.owner(), apply(group_objects()));
         let delegation = DELEGATION.replace("networks", "hosts: ['*.pay.test'], networks");
         let yaml = format!("{{kind: Group, name: leads}}\n---\n{{kind: Zone, name: pay.test}}\n---\n{delegation}");

@@ -204,6 +204,25 @@ async fn an_exported_policy_is_accepted_with_an_edited_rule_but_not_with_edited_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_old_export_undoes_an_administrators_changes_but_not_a_leads() {
+    let server = delegated().await;
+    let exported = async || read(&server, "objects").await.expect(200)["objects"].take();
+    let old = exported().await;
+    let mut changed = old.clone();
+    for object in changed.as_array_mut().unwrap() {
+        object.pointer_mut("/Policy/allow").into_iter().for_each(|it| it["groups"] = json!(["sales"]));
+        object.pointer_mut("/Segment/tcp").into_iter().for_each(|it| *it = json!(["444"]));
+    }
+    for (token, is_undone) in [(OWNER, true), (LEAD, false)] {
+        assert_eq!(put(&server, token, changed.clone()).await.expect(200)["changed"].as_array().unwrap().len(), 2);
+        let before = exported().await;
+        let answer = put(&server, OWNER, old.clone()).await;
+        assert_eq!(answer.text.contains("skipped Segment"), !is_undone, "{}", answer.text);
+        assert_eq!(exported().await, if is_undone { old.clone() } else { before });
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn deleting_a_delegation_ends_its_leads_requests_and_streams() {
     let server = delegated().await;
     let mut records = Follower::open(&server, "/api/v1/audit?follow=true", LEAD).await;

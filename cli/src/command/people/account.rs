@@ -136,7 +136,8 @@ pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<Exi
                 crate::command::client(global)?.change(Method::POST, "/api/v1/users/groups", &body, which.wait).await?;
             say_notes(&answer.notes);
             crate::command::policy::effects::report(answer.access.as_ref());
-            crate::command::changed(&answer.map(|answer| answer.changed), "groups changed")
+            let what = if answer.unchanged { "nothing changed" } else { "groups changed" };
+            crate::command::changed(&answer.map(|answer| answer.changed), what)
         }
         Command::Rename { which, new_name, display_name } => {
             let body = UserRename { user: which.name.clone(), user_name: new_name, display_name };

@@ -30,7 +30,9 @@ pub struct Change {
 }
 
 impl Change {
-    pub async fn apply(self, client: &Client, request: ApplyRequest) -> anyhow::Result<ExitCode> {
+    pub async fn apply(self, client: &Client, mut request: ApplyRequest) -> anyhow::Result<ExitCode> {
+        // With the field, a return to an earlier value would count as an outdated export.
+        request.objects.iter_mut().filter_map(Object::delegated_to_mut).for_each(String::clear);
         let body = ApplyRequest { reason: self.reason, dry_run: self.dry_run, ..request };
         tell(
             client.change_with(Method::POST, "/api/v1/apply", &[super::effects::query()], &body, self.wait).await?,

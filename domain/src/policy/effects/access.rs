@@ -12,7 +12,7 @@ use crate::policy::entitlement::{can_vary, claims_vary_for_workloads, settled};
 use crate::policy::evaluate::{Subject, judged};
 use crate::policy::index::{Loaded, Scope, bound, reads_name};
 use crate::policy::template::{Tags, conjuncts};
-use crate::policy::{Context, Fact, Principal, Reason, Request, Verdict, profiles};
+use crate::policy::{Context, Fact, Principal, Reason, Request, SAME_SERVER, Verdict, profiles};
 use crate::rows::{Posture, Reference, Segment, User, WebApplication};
 use crate::segment::Matched;
 use crate::state::IndexKey;
@@ -114,6 +114,9 @@ fn access(question: &Question<'_>, at: usize, principal: Principal, now_ms: u64,
     let request = Request { principal, endpoint: question.endpoint.clone(), context };
     let mut at_any_address = request.clone();
     at_any_address.context.unknown.insert(Fact::Address);
+    // A delegated name is refused outright unless it resolves into its allotment.
+    let allotted = segments.matched(&request.endpoint).first().and_then(|it| it.confined_to.first().copied());
+    at_any_address.context.resolved = allotted.map(|network| network.addr());
     let widest = Verdict::denial(segments, &side.policies, &at_any_address);
     let mut in_all_groups = subject.clone();
     in_all_groups.enable_groups();
@@ -184,11 +187,11 @@ fn conditions(
     }
     let profile = |name: String| format!("{:?}", state.find::<Posture>(IndexKey::name(&name)).map(|it| it.profile));
     found.extend(profiles(&policy.row).into_iter().map(profile));
-    // A network covers a name only if that resolves into it.
+    // A network or an alias covers a name only if that resolves there.
     let names = |segment: &Matched| policy.row.references.iter().filter_map(|it| it.id).any(|id| has(segment, &id));
     if !verdict.matched.iter().any(names) {
         let networks = Vec::from_iter(verdict.covering.iter().filter(|it| names(it)).map(|it| it.by.as_str()));
-        if !networks.is_empty() && networks.iter().all(|by| by.contains('/')) {
+        if !networks.is_empty() && networks.iter().all(|by| by.contains('/') || *by == SAME_SERVER) {
             found.insert(networks.join(" "));
         }
     }

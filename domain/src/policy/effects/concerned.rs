@@ -126,12 +126,14 @@ impl Concerned {
     /// Adds an audience to the applications that a policy is about.
     fn add_policy(&mut self, side: &IndexedState<'_>, policy: Id, audience: &Audience) {
         let Some(loaded) = side.policies.by_id(policy) else { return };
-        // Taking a network away also covers the names that resolve into it.
+        // Taking a network away also covers the names that resolve into it, and a team's name covers its aliases.
         let has_network = |ids: &Vec<Id>| {
             let networks = side.state.sharing::<Segment>(&Segment::with_networks());
             networks.iter().flat_map(|it| it.groups.iter().chain(&it.id)).any(|id| ids.contains(id))
         };
-        self.add(side.policies.limited_to(policy).filter(|ids| !(loaded.forbids() && has_network(ids))), audience);
+        let covers_more =
+            |ids: &Vec<Id>| has_network(ids) || (loaded.row.scope.is_none() && side.segments.has_delegated_name(ids));
+        self.add(side.policies.limited_to(policy).filter(|ids| !(loaded.forbids() && covers_more(ids))), audience);
     }
 
     fn add(&mut self, applications: Option<impl IntoIterator<Item = Id>>, audience: &Audience) {
@@ -146,8 +148,9 @@ impl Concerned {
         };
         for id in differing(sides, meaning) {
             self.add(Some([id]), &Audience::everybody());
-            // A policy may take its networks away, and with them the names that resolve there.
-            for row in versions::<Segment>(sides, id).into_iter().filter(|it| !it.networks.is_empty()) {
+            // A policy may take its servers away, and with them the names that resolve there.
+            let covers_more = |it: &Segment| !it.networks.is_empty() || !it.confined_to.is_empty();
+            for row in versions::<Segment>(sides, id).into_iter().filter(covers_more) {
                 let naming =
                     sides.iter().flat_map(|it| it.state.policies_naming(row.groups.iter().copied().chain([id])));
                 for loaded in naming.map(Loaded::new).filter(Loaded::forbids) {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::concerned::{Audience, open_applications};
 use super::{BATCH, IndexedState};
+use crate::policy::delegated::Restricted;
 use crate::policy::entitlement::segments_of;
 use crate::policy::evaluate::resource_scopes;
 use crate::policy::index::Loaded;
@@ -46,7 +47,9 @@ impl<'a> Question<'a> {
         let mut policies = BTreeMap::new();
         for (at, side) in sides.into_iter().enumerate() {
             let [matched, covering] = segments_of(&side.segments, &endpoint);
-            let wider = [covering, side.segments.covering_any_address(&endpoint, &matched)].concat();
+            let mut wider = [covering, side.segments.covering_any_address(&endpoint, &matched)].concat();
+            let restricted = Restricted::around(&side.segments, &side.policies, &endpoint, &matched, None);
+            wider.extend(restricted.denied.into_iter().map(|(sibling, _)| sibling));
             let about = |segments| resource_scopes(segments).into_iter().flat_map(move |scope| side.about(&scope));
             let relevant = about(&matched).chain(about(&wider).filter(|it| it.forbids()));
             policies.extend(relevant.map(|loaded| ((at, loaded.row.id()), loaded)));

@@ -109,10 +109,15 @@ pub(crate) async fn regroup(
     let mut notes = group_names::check(&state, &changes.add, &changes.remove)?;
     let user = member_id(&state, &groups.user, &changes.remove)?;
     notes.extend(super::end_dates::kept(&state, user, &changes.add));
+    let own = Vec::from_iter(state.by_id::<User>(user).iter().flat_map(|it| state.group_ids_of(it)));
+    let is_outside = |group: &&String| !state.editable_group_ids(group).iter().any(|id| own.contains(id));
+    let outside = changes.remove.iter().filter(is_outside);
+    notes.extend(outside.map(|group| format!("`{}` was not a member of `{group}`", groups.user)));
     let body = Body::ChangeUser(ChangeUser { user, change: Some(UserChange::Groups(changes)) });
     let changed = context.change(&caller, &wanted, "user.groups", &format!("user/{user}"), body.clone()).await?;
     let access = crate::api::policy::effects::of_committed(&context, &caller, state, body).await;
-    Ok(changed.answer(StatusCode::OK, Regrouped { notes, access, changed: changed.info(&context) }))
+    let unchanged = changed.done.unchanged;
+    Ok(changed.answer(StatusCode::OK, Regrouped { unchanged, notes, access, changed: changed.info(&context) }))
 }
 
 /// Of several users with a name, a removal means the one who is a member.

@@ -320,7 +320,7 @@ async fn remarks(
 
 /// Turns a request into a command. Policies are compiled here, by this broker's engine; the log carries the result.
 /// A rollback may bring back values that were accepted at the time. Also returns the objects that are left out because
-/// their leads have deleted them.
+/// their leads have deleted or changed them.
 pub(crate) async fn prepare(
     context: &Context,
     caller: &Caller,
@@ -335,6 +335,7 @@ pub(crate) async fn prepare(
         let mut skipped = Vec::new();
         if scope.is_none() && !is_rollback {
             skipped = state.drop_deleted_by_leads(&mut request.objects);
+            skipped.extend(super::objects::drop_replaced_by_leads(&state, &mut request.objects));
         } else {
             request.objects.iter_mut().filter_map(Object::delegated_to_mut).for_each(String::clear);
         }

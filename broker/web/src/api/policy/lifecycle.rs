@@ -65,7 +65,7 @@ pub(crate) fn skipped(keys: &[Key]) -> Vec<String> {
     let warning = || {
         let names = selvedge_domain::words::some_of(&names);
         format!(
-            "skipped {names}, because team leads have deleted or renamed something since this export: export again, or remove `delegated_to`"
+            "skipped {names}, because team leads have changed, renamed or deleted something since this export: export again, or remove `delegated_to`"
         )
     };
     Vec::from_iter((!keys.is_empty()).then(warning))

@@ -1,11 +1,13 @@
 //! Configuration objects as users write them.
 
+use std::cell::LazyCell;
+
 use selvedge_api::config::ObjectChange;
 use selvedge_broker_context::spelling;
 use selvedge_domain::rows::{self, PolicyMode};
 use selvedge_domain::scope::Scope;
 use selvedge_domain::spec::{self, Kind, Object};
-use selvedge_domain::state::Table;
+use selvedge_domain::state::{IndexKey, Table};
 use selvedge_domain::{Envelope, Event, Feature, State, policy};
 
 use crate::api::audit::{channels, receivers};
@@ -75,6 +77,56 @@ pub(crate) fn kind_of_table(number: u32) -> Option<Kind> {
     }
 }
 
+fn delegations_shown(state: &State) -> Scope {
+    if state.supports(Feature::LeadOwnership) { Scope::all(state) } else { Scope { delegations: Vec::new() } }
+}
+
+fn segment(state: &State, delegated: &Scope, row: &rows::Segment) -> Object {
+    Object::Segment(spec::Segment { delegated_to: delegated.group_name_of(state, row), ..row.spec(state) })
+}
+
+fn policy(state: &State, row: rows::Policy) -> Object {
+    let is_same = |one: &str, other: &str| spelling::composed(one) == spelling::composed(other);
+    let simulate = row.mode() == PolicyMode::Simulate;
+    let now = |rule: &spec::Rule| Box::new(policy::rule_now(state, &row, rule, is_same));
+    Object::Policy(spec::Policy {
+        cedar: policy::text_now(state, &row, is_same),
+        allow: row.allow.as_deref().map(now),
+        deny: row.deny.as_deref().map(now),
+        tests: row.tests.clone(),
+        expires: selvedge_domain::end_date::text(row.expires_ms),
+        delegated_to: state.delegated_to(row.scope.filter(|_| state.supports(Feature::LeadOwnership))),
+        name: row.name,
+        simulate,
+    })
+}
+
+/// Removes the objects with `delegated_to` that would undo a lead's change, and returns their keys.
+pub(crate) fn drop_replaced_by_leads(state: &State, objects: &mut Vec<Object>) -> Vec<spec::Key> {
+    let delegated = delegations_shown(state);
+    let replaced =
+        LazyCell::new(|| (state.replaced_by_leads::<rows::Segment>(), state.replaced_by_leads::<rows::Policy>()));
+    let is_leads = |object: &mut Object| object.delegated_to_mut().is_some_and(|group| !group.is_empty());
+    let is_outdated = |object: &mut Object| {
+        if !is_leads(object) {
+            return false;
+        }
+        let (name, written) = (object.key().name, object.clone().as_written());
+        let stored = match object {
+            Object::Segment(_) => state.find(IndexKey::name(&name)).map(|row| segment(state, &delegated, &row)),
+            _ => state.find(IndexKey::name(&name)).map(|row| policy(state, row).as_written()),
+        };
+        if !stored.is_some_and(|mut stored| is_leads(&mut stored) && stored != written) {
+            return false;
+        }
+        let (segments, policies) = &*replaced;
+        let segments = segments.iter().filter(|row| row.name == name).map(|row| segment(state, &delegated, row));
+        let policies = policies.iter().filter(|row| row.name == name).map(|row| policy(state, row.clone()));
+        segments.chain(policies).any(|earlier| earlier.as_written() == written)
+    };
+    objects.extract_if(.., is_outdated).map(|object| object.key()).collect()
+}
+
 /// All configuration objects of a state as users write them, sorted by kind and name.
 pub(crate) fn all(state: &State) -> Vec<Object> {
     of_kind(state, None)
@@ -105,28 +157,11 @@ pub(crate) fn of_kind(state: &State, kind: Option<Kind>) -> Vec<Object> {
         |row: rows::SegmentGroup| Object::SegmentGroup(spec::SegmentGroup { name: row.name, ..Default::default() });
     objects.extend(state.rows::<rows::SegmentGroup>().map(group));
     let segments = state.rows::<rows::Segment>().filter(|row| !row.is_withdrawn());
-    let shows_leads = state.supports(Feature::LeadOwnership);
-    let delegated = if shows_leads { Scope::all(state) } else { Scope { delegations: Vec::new() } };
-    objects.extend(segments.map(|row| {
-        Object::Segment(spec::Segment { delegated_to: delegated.group_name_of(state, &row), ..row.spec(state) })
-    }));
-    let is_same = |one: &str, other: &str| spelling::composed(one) == spelling::composed(other);
+    let delegated = delegations_shown(state);
+    objects.extend(segments.map(|row| segment(state, &delegated, &row)));
     // Finding the names in policies takes a while.
     let policies = state.rows::<rows::Policy>().take_while(|_| kind.is_none_or(|kind| kind == Kind::Policy));
-    objects.extend(policies.map(|row| {
-        let simulate = row.mode() == PolicyMode::Simulate;
-        let now = |rule: &spec::Rule| Box::new(policy::rule_now(state, &row, rule, is_same));
-        Object::Policy(spec::Policy {
-            cedar: policy::text_now(state, &row, is_same),
-            allow: row.allow.as_deref().map(now),
-            deny: row.deny.as_deref().map(now),
-            tests: row.tests.clone(),
-            expires: selvedge_domain::end_date::text(row.expires_ms),
-            delegated_to: state.delegated_to(row.scope.filter(|_| shows_leads)),
-            name: row.name,
-            simulate,
-        })
-    }));
+    objects.extend(policies.map(|row| policy(state, row)));
     objects.extend(state.rows::<rows::Receiver>().map(|row| Object::Receiver(receivers::shown(state, &row).into())));
     objects.extend(
         state.rows::<rows::Directory>().filter_map(|row| directories::shown(state, &row)).map(Object::Directory),

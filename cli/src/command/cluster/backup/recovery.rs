@@ -120,11 +120,15 @@ pub async fn unpack(
         }
         None => decrypt(from, recovery_key)?,
     };
-    if until_ms.is_none() && from.is_file() && has_later_changes(&unpacked.1).await {
-        warn(format_args!(
-            "warning: later changes, which may include revocations, are stored next to this backup and are not used: \
-             name its directory instead of the file, or pass `--until`"
-        ));
+    if until_ms.is_none() && from.is_file() {
+        match has_later_changes(&unpacked.1).await {
+            Ok(false) => {}
+            Ok(true) => warn(format_args!(
+                "warning: later changes, which may include revocations, are stored next to this backup and are not \
+                 used: name its directory instead of the file, or pass `--until`"
+            )),
+            Err(error) => warn(format_args!("warning: cannot look for later changes next to this backup: {error}")),
+        }
     }
     warn(format_args!(
         "note: new backups will be encrypted to `{}`; if you have replaced that recovery key since this backup, run \

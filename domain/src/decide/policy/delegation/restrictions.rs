@@ -11,7 +11,7 @@ use super::destinations::{DestinationSet, Destinations};
 use crate::name::{Host, is_private};
 use crate::policy::Effects;
 use crate::rows::{Delegation, Policy, PolicyMode, PortRange, Segment};
-use crate::{Id, State};
+use crate::{Feature, Id, State};
 
 /// What administrators' policies and segments mean for the leads of one delegation.
 #[derive(Default)]
@@ -38,6 +38,7 @@ impl Restrictions {
         let mut found = Self::default();
         let mut denied = BTreeSet::new();
         let mut excepted = BTreeSet::new();
+        let mut host_conditions = Vec::new();
         for policy in
             state.rows::<Policy>().filter(|it| it.scope.is_none() && !it.expired && it.mode() == PolicyMode::Enforce)
         {
@@ -50,7 +51,10 @@ impl Restrictions {
                 continue;
             };
             let forbids = template["effect"] == "forbid" && template["action"]["entity"]["id"] != "egress";
-            found.denies_host |= forbids && tests_host(&template["conditions"], &allotted);
+            if forbids && tests_host(&template["conditions"], &allotted) {
+                found.denies_host = true;
+                host_conditions.extend(state.supports(Feature::AliasDenies).then(|| template["conditions"].clone()));
+            }
             let effects = Effects::of_json(&template);
             for (at, place) in policy.references.iter().enumerate().filter(|(_, it)| it.kind.starts_with("Segment")) {
                 if !effects.admits(at) {
@@ -74,7 +78,9 @@ impl Restrictions {
             if is_denied && (is_own || Destinations::new(&segment.hosts, networks).first_shared(&allotted).is_some()) {
                 found.denied_ports.extend(&segment.ports);
             }
-            let is_locked = is_denied || is_in(&excepted);
+            // Aliases are compared only with the names that the team's segments have.
+            let has_denied_host = || host_conditions.iter().any(|it| tests_host(it, &Destinations::of(&segment)));
+            let is_locked = is_denied || is_in(&excepted) || (is_own && has_denied_host());
             found.locked.extend(segment.id.filter(|_| is_locked));
             if is_locked || !is_own {
                 let destinations = Destinations::of(&segment);
