@@ -40,6 +40,33 @@ pub(super) struct Act {
 
 impl HtmlSafe for Act {}
 
+/// The buttons of one object. Those with a warning are in one menu.
+#[derive(Template)]
+#[template(path = "console/acts.html")]
+pub(super) struct Acts {
+    safe: Vec<Act>,
+    dangerous: Vec<Act>,
+    /// Set in a list, where the menu has no visible label.
+    row: Option<String>,
+}
+
+impl HtmlSafe for Acts {}
+
+impl Acts {
+    pub fn new(acts: Vec<Act>) -> Self {
+        let (safe, dangerous) = acts.into_iter().partition(|act| act.warning.is_empty());
+        Self { safe, dangerous, row: None }
+    }
+
+    pub fn of_row(acts: Vec<Act>, name: &str) -> Self {
+        Self { row: Some(name.to_owned()), ..Self::new(acts) }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.safe.is_empty() && self.dangerous.is_empty()
+    }
+}
+
 #[derive(Deserialize)]
 pub(super) struct Sent {
     action: String,
@@ -50,9 +77,7 @@ pub(super) struct Sent {
 /// Does what a button says, and returns to its page.
 pub(super) async fn act(visitor: Visitor, Form(sent): Form<Sent>) -> Response {
     let Sent { action, subject, mut back } = sent;
-    // Nobody can be led to another site.
-    let is_page = back == "/console" || back.starts_with("/console/") || back.starts_with("/console?");
-    if !is_page || !subject.chars().all(|c| !c.is_control()) {
+    if !is_page(&back) || !subject.chars().all(|c| !c.is_control()) {
         return stopped(StatusCode::BAD_REQUEST, "Invalid request", "Go back and try again.");
     }
     let done = match action.as_str() {
@@ -142,6 +167,12 @@ pub(super) async fn act(visitor: Visitor, Form(sent): Form<Sent>) -> Response {
     }
 }
 
+/// Returns true for an address in the console, so that nobody can be led to another site.
+pub(super) fn is_page(address: &str) -> bool {
+    let is_own = address == "/console" || address.starts_with("/console/") || address.starts_with("/console?");
+    is_own && !address.contains(char::is_control)
+}
+
 /// Returns true if this can be a part of a path.
 pub(super) fn is_id(text: &str) -> bool {
     !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
@@ -152,11 +183,11 @@ fn rollouts(group: String) -> WhichRollouts {
     WhichRollouts { groups: if group.is_empty() { Vec::new() } else { vec![group] } }
 }
 
-async fn change(visitor: &Visitor, method: &str, path: &str, body: &impl Serialize) -> Result<(), Refused> {
+pub(super) async fn change(visitor: &Visitor, method: &str, path: &str, body: &impl Serialize) -> Result<(), Refused> {
     visitor.ask.change::<IgnoredAny>(method, path, body).await.map(drop)
 }
 
-async fn cut(visitor: &Visitor, body: &Cut) -> Result<(), Refused> {
+pub(super) async fn cut(visitor: &Visitor, body: &Cut) -> Result<(), Refused> {
     let answers = visitor.ask.send::<IgnoredAny>("POST", "/api/v1/sessions/cut", body, ANSWER_TIMEOUT).await?;
     if answers.missing.is_empty() {
         return Ok(());

@@ -10,7 +10,7 @@ use selvedge_domain::words::some_of;
 use crate::act::Act;
 use crate::editor::link_to;
 use crate::frame::{Frame, count, link, sentence};
-use crate::listing::{self, Row, Table};
+use crate::listing::{self, Row, Table, cells};
 use crate::objects::of_kind;
 use crate::tasks;
 use crate::visitor::{RefusalPage as _, Visitor};
@@ -32,7 +32,10 @@ pub(super) async fn page(visitor: Visitor) -> Result<Response, Response> {
     }
     let owners = owners.users.into_iter().map(|user| Row {
         link: Some(link("/console/people/user", &[("id", &user.id)])),
-        cells: vec![user.user_name, sentence(user.account.as_deref().filter(|_| !user.disabled).unwrap_or("disabled"))],
+        cells: cells![
+            user.user_name,
+            sentence(user.account.as_deref().filter(|_| !user.disabled).unwrap_or("disabled"))
+        ],
         ..Row::default()
     });
     let may_own = visitor.may(Permission::Own);
@@ -42,9 +45,9 @@ pub(super) async fn page(visitor: Visitor) -> Result<Response, Response> {
             Act { action: "remove-role", subject: group.id.clone(), label: "Remove", warning, back: PATH.to_owned() };
         Row {
             link: Some(crate::group::link_to(&group.unique_name)),
-            cells: vec![group.display_name, group.directory, group.members.to_string(), sentence(&group.role)],
+            cells: cells![group.display_name, group.directory, group.members.to_string(), sentence(&group.role)],
             acts: may_own.then_some(act).into_iter().collect(),
-            is_alarm: false,
+            ..Row::default()
         }
     });
     let tables = vec![
@@ -56,6 +59,7 @@ pub(super) async fn page(visitor: Visitor) -> Result<Response, Response> {
             links: tasks::links(&visitor, &["owner"]),
             columns: &["User", "Account"],
             rows: owners.collect(),
+            ..Table::default()
         },
         Table {
             title: "Groups with a role".to_owned(),
@@ -63,6 +67,7 @@ pub(super) async fn page(visitor: Visitor) -> Result<Response, Response> {
             links: tasks::links(&visitor, &["role"]),
             columns: &["Group", "Directory", "Members", "Role"],
             rows: groups.collect(),
+            ..Table::default()
         },
         leads(&visitor, delegations),
     ];
@@ -75,7 +80,7 @@ fn leads(visitor: &Visitor, delegations: Vec<Object>) -> Table {
         let leads = [delegation.users, delegation.groups].concat();
         Some(Row {
             link: Some(link_to(Kind::Delegation, &delegation.name)),
-            cells: vec![
+            cells: cells![
                 delegation.name,
                 delegation.segment_group,
                 some_of(&[delegation.hosts, delegation.networks].concat()),
@@ -91,5 +96,6 @@ fn leads(visitor: &Visitor, delegations: Vec<Object>) -> Table {
         links: visitor.may(Permission::Manage).then_some(new).into_iter().collect(),
         columns: &["Delegation", "Application group", "Hosts and networks", "Leads"],
         rows: delegations.into_iter().filter_map(row).collect(),
+        ..Table::default()
     }
 }

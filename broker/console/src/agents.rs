@@ -9,7 +9,7 @@ use selvedge_domain::words::span;
 use crate::act::Act;
 use crate::frame::{Frame, count, link, sentence};
 use crate::input::Query;
-use crate::listing::{self, Row, Search, Table};
+use crate::listing::{self, Row, Search, Table, cells};
 use crate::visitor::{RefusalPage as _, Visitor};
 use crate::{connectors, tasks};
 
@@ -30,6 +30,7 @@ pub(super) async fn page(visitor: Visitor, Query(search): Query<Search>) -> Resu
             links: tasks::links(&visitor, &["mode"]),
             columns: &["Scope", "Mode"],
             rows: found.modes.into_iter().map(|view| mode(view, may_manage, now_ms)).collect(),
+            ..Table::default()
         },
         Table {
             title: "Agents".to_owned(),
@@ -37,6 +38,7 @@ pub(super) async fn page(visitor: Visitor, Query(search): Query<Search>) -> Resu
             links: tasks::links(&visitor, &["agent"]),
             columns: &["Host", "Site", "Mode", "Status"],
             rows: found.agents.into_iter().map(|view| agent(view, may_manage)).collect(),
+            ..Table::default()
         },
     ];
     Ok(listing::page(Frame::new(&visitor, PATH, title, "selvedge agent list").live(), Some(search), tables))
@@ -55,7 +57,8 @@ fn mode(ModeView { subject, mode, until_ms, rolled_back }: ModeView, may_manage:
             .then(|| link("/console/task", &[("task", "mode"), ("subject", &subject), ("mode", &mode.to_string())])),
         is_alarm: until_ms.is_some(),
         acts: (may_manage && until_ms.is_some() && !rolled_back).then_some(confirm).into_iter().collect(),
-        cells: vec![subject, sentence(&state)],
+        cells: cells![subject, sentence(&state)],
+        ..Row::default()
     }
 }
 
@@ -63,8 +66,8 @@ fn agent(AgentView { machine, site, mode, .. }: AgentView, may_manage: bool) -> 
     let (state, is_alarm) = connectors::machine_state(&machine);
     Row {
         acts: if may_manage { connectors::acts("agent", &machine, PATH) } else { Vec::new() },
-        cells: vec![machine.name, site, sentence(&mode.to_string()), state.to_owned()],
-        link: None,
+        cells: cells![machine.name, site, sentence(&mode.to_string()), state.to_owned()],
         is_alarm,
+        ..Row::default()
     }
 }

@@ -22,16 +22,17 @@ use selvedge_domain::words;
 use serde::Deserialize;
 
 use super::attention::DAY_MS;
+use super::bulk::BulkAction;
 use super::chart::Charts;
-use super::frame::{Frame, count, link, quoted, show, stopped};
+use super::frame::{Frame, count, link, quoted, sentence, show, stopped};
 use super::input::Query;
 use super::lifecycle::Links;
+use super::listing::{self, Cell, Filter, Row, Table, Tone, cells};
 use super::related_policies::RelatedPolicies;
 use super::target::Target;
 use super::visitor::{RefusalPage as _, Visitor};
 
-/// Applications in the table; the search finds the others.
-const SHOWN_MAX: usize = 500;
+const STATUSES: &[(&str, &str)] = &[("reachable", "Reachable"), ("problem", "Problems"), ("disabled", "Disabled")];
 const PEOPLE_SHOWN: usize = 100;
 
 #[derive(Deserialize)]
@@ -42,24 +43,6 @@ pub(super) struct Asked {
     /// Name of a segment to show in detail.
     #[serde(default)]
     name: String,
-}
-
-#[derive(Template)]
-#[template(path = "console/applications.html")]
-struct Page {
-    frame: Frame,
-    find: String,
-    rows: Vec<Row>,
-    more: usize,
-}
-
-struct Row {
-    link: String,
-    name: String,
-    hosts: String,
-    sessions: usize,
-    state: String,
-    is_down: bool,
 }
 
 /// A connector of the groups that reach an application.
@@ -103,38 +86,62 @@ pub(super) async fn page(
         return one(&context, index, &visitor, segment, &connectors, now).await;
     }
     let target = Target::in_search(&asked.find);
-    let matched = target.as_ref().and_then(|target| target.application(&context));
+    let matched = Target::applications_for(&asked.find, &context);
     let wanted = target.map_or_else(|| asked.find.trim().to_lowercase(), |target| target.host);
-    let row = |segment: &Segment| {
-        let (state, is_down) = summary(segment, &reaching(index, segment, &connectors));
-        Row {
-            link: link("/console/applications", &[("name", &segment.name)]),
-            name: segment.name.clone(),
-            hosts: words::some_of(&[&segment.hosts[..], &segment.networks].concat()),
-            sessions: open.get(segment.name.as_str()).copied().unwrap_or_default(),
-            state,
-            is_down,
-        }
-    };
     let has_it = |segment: &&Segment| {
-        let texts = std::iter::once(&segment.name).chain(&segment.hosts).chain(&segment.groups);
-        matched.as_ref() == Some(&segment.name) || texts.into_iter().any(|text| text.to_lowercase().contains(&wanted))
+        let texts = [&segment.hosts, &segment.networks, &segment.groups].into_iter().flatten().chain([&segment.name]);
+        matched.contains(&segment.name) || texts.into_iter().any(|text| text.to_lowercase().contains(&wanted))
     };
-    let mut rows: Vec<Row> = segments.iter().filter(has_it).map(row).collect();
-    let down = rows.iter().filter(|row| row.is_down).count();
+    let status = visitor.view.get("status");
+    let mut rows = Vec::new();
+    let mut down = 0;
+    for segment in segments.iter().filter(has_it) {
+        let (state, is_down) = summary(segment, &reaching(index, segment, &connectors));
+        let (value, tone) = match is_down {
+            _ if segment.disabled() => ("disabled", Tone::Off),
+            true => ("problem", Tone::Bad),
+            false => ("reachable", Tone::Good),
+        };
+        if status.is_empty() || status == value {
+            down += usize::from(is_down);
+            let sessions = open.get(segment.name.as_str()).copied().unwrap_or(0);
+            rows.push(row(segment, sessions, Cell::status(tone, sentence(&state))));
+        }
+    }
     let title = match (rows.len(), down) {
         (0, _) => "No applications".to_owned(),
         (all, 0) if segments.iter().any(Segment::disabled) => count(all, "application"),
         (all, 0) => format!("{}, all reachable", count(all, "application")),
         (_, down) => format!("{} with connectivity problems", count(down, "application")),
     };
-    let more = rows.len().saturating_sub(SHOWN_MAX);
-    rows.truncate(SHOWN_MAX);
     let frame = Frame::new(&visitor, "/console/applications", title, "selvedge app list")
         .managing_action("/console/edit?kind=Segment", "New application")
         .without(sessions.missing)
         .live();
-    show(StatusCode::OK, &Page { frame, find: asked.find, rows, more })
+    let start = ("/console/start".to_owned(), "Set up your first application".to_owned());
+    let table = Table {
+        links: Vec::from_iter(segments.is_empty().then_some(start)),
+        columns: &["Application", "Hosts", "Ports", "Group", "Sessions", "Status"],
+        rows,
+        when_empty: "An application is a private host or network that users reach through a connector.",
+        filters: vec![Filter::choice("Status", STATUSES), Filter::Column("Group")],
+        bulk: BulkAction::offered(&BulkAction::APPLICATIONS, &visitor),
+        ..Table::default()
+    };
+    listing::prefiltered(frame, "Name, host, address or URL", vec![table])
+}
+
+fn row(segment: &Segment, sessions: usize, status: Cell) -> Row {
+    let hosts = words::some_of(&[&segment.hosts[..], &segment.networks].concat());
+    let udp = segment.udp.iter().map(|port| format!("{port}/udp"));
+    let ports = words::some_of(&Vec::from_iter(segment.tcp.iter().cloned().chain(udp)));
+    let groups = Cell::chips(segment.groups.clone());
+    Row {
+        link: Some(link("/console/applications", &[("name", &segment.name)])),
+        cells: cells![segment.name.clone(), hosts, ports, groups, Cell::count(sessions), status],
+        key: segment.name.clone(),
+        ..Row::default()
+    }
 }
 
 pub(super) fn segments_in(answer: ObjectList) -> Vec<Segment> {

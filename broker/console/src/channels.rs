@@ -11,7 +11,7 @@ use selvedge_domain::spec::{ChannelType, Kind};
 use crate::act::Act;
 use crate::editor::link_to;
 use crate::frame::{Frame, count, link, plain};
-use crate::listing::{self, Row, Table};
+use crate::listing::{self, Row, Table, cells};
 use crate::visitor::{RefusalPage as _, Visitor};
 
 pub(super) const PATH: &str = "/console/notifications";
@@ -36,7 +36,7 @@ pub(super) async fn page(visitor: Visitor) -> Result<Response, Response> {
     let may_manage = visitor.may(Permission::Manage);
     let rows: Vec<Row> = by_name.values().map(|views| row(views, may_manage)).collect();
     let title = match rows.iter().find(|row| row.is_alarm) {
-        Some(row) => format!("Delivery to {} has errors", row.cells[0]),
+        Some(row) => format!("Delivery to {} has errors", row.cells[0].text),
         None if rows.is_empty() => "Nobody is notified of problems".to_owned(),
         None => format!("Notifications go to {}", count(rows.len(), "channel")),
     };
@@ -51,6 +51,7 @@ pub(super) async fn page(visitor: Visitor) -> Result<Response, Response> {
         links: links.collect(),
         columns: &["Channel", "Type", "Status"],
         rows,
+        ..Table::default()
     };
     let frame = Frame::new(&visitor, PATH, title, "selvedge channel list").without(answers.missing).live();
     Ok(listing::page(frame, None, vec![table]))
@@ -69,6 +70,7 @@ fn row(views: &[&ChannelView], may_manage: bool) -> Row {
         link: Some(link_to(Kind::Channel, name)),
         is_alarm: failure.is_some(),
         acts: may_manage.then_some(test).into_iter().collect(),
-        cells: vec![name.clone(), channel_type.to_string(), failure.unwrap_or(progress)],
+        cells: cells![name.clone(), channel_type.to_string(), failure.unwrap_or(progress)],
+        ..Row::default()
     }
 }

@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use askama::Template;
 use axum::extract::State;
-use axum::http::StatusCode;
 use axum::response::Response;
 use selvedge_api::machines::{
     ConnectorList, ConnectorView, GatewayList, MachineView, PortalList, ReadmissionList, ReadmissionView,
@@ -16,48 +14,21 @@ use selvedge_domain::Permission;
 use selvedge_domain::words::{self, span};
 
 use super::act::Act;
-use super::frame::{Frame, When, count, show};
+use super::bulk::BulkAction;
+use super::frame::{Frame, When, count, link, sentence};
+use super::input::Query;
+use super::listing::{self, Cell, Filter, Row, Search, Table, Tone, cells};
 use super::visitor::{RefusalPage as _, Visitor};
 
 const PATH: &str = "/console/connectors";
 
-#[derive(Template)]
-#[template(path = "console/connectors.html")]
-struct Page {
-    frame: Frame,
-    rows: Vec<Row>,
-    /// Gateways and portals, each with the headings of their first two columns.
-    others: [(&'static str, &'static str, Vec<EndRow>); 2],
-    links: Vec<(String, String)>,
-    /// Machines of any kind that wait for readmission.
-    waiting: Vec<(ReadmissionView, Vec<Act>)>,
-}
+const STATUSES: &[(&str, &str)] = &[("healthy", "Healthy"), ("problem", "Needs attention"), ("revoked", "Revoked")];
 
-struct Row {
-    id: String,
-    name: String,
-    group: String,
-    state: String,
-    is_down: bool,
-    build: String,
-    sessions: usize,
-    /// Whether its certificate is renewed in time.
-    certificate: String,
-    acts: Vec<Act>,
-}
-
-/// A gateway or portal.
-struct EndRow {
-    name: String,
-    /// Its site or portal group.
-    place: String,
-    state: &'static str,
-    is_down: bool,
-    sessions: usize,
-    acts: Vec<Act>,
-}
-
-pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) -> Response {
+pub(super) async fn page(
+    State(context): State<Arc<Context>>,
+    visitor: Visitor,
+    Query(search): Query<Search>,
+) -> Response {
     let ask = &visitor.ask;
     let answers = tokio::try_join!(
         ask.all::<ConnectorList>("/api/v1/connectors"),
@@ -86,57 +57,88 @@ pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) 
         }
     }
     let (may_manage, now_ms) = (visitor.may(Permission::Manage), context.cluster.now_ms());
-    let rows = connectors.own().into_iter().flat_map(|own| &own.connectors).map(|connector| {
-        let id = connector.machine.id.clone();
-        let (build, ends_ms) = attached.get(&id).cloned().unwrap_or_default();
-        let (state, is_down) = state_of(connector, now_ms);
-        Row {
-            sessions: load.get(id.as_str()).copied().unwrap_or_default(),
-            certificate: certificate(ends_ms, now_ms),
-            acts: if may_manage { acts("connector", &connector.machine, PATH) } else { Vec::new() },
-            name: connector.machine.name.clone(),
-            group: connector.group.clone(),
-            build,
-            state,
-            is_down,
-            id,
-        }
-    });
-    let mut rows: Vec<Row> = rows.collect();
-    rows.sort_by(|a, b| (&a.group, &a.name).cmp(&(&b.group, &b.name)));
-    let down: Vec<&Row> = rows.iter().filter(|row| row.is_down).collect();
-    let title = match (rows.len(), &down[..]) {
+    let mut own = Vec::from_iter(connectors.own().into_iter().flat_map(|own| &own.connectors));
+    own.sort_by_key(|it| (&it.group, &it.machine.name));
+    let frame = Frame::new(&visitor, PATH, title(&own, now_ms), "selvedge connector list");
+    let frame = frame.without([connectors.missing.clone(), sessions.missing.clone()].concat()).live();
+    let back = visitor.view.with(&[]).unwrap_or_else(|| PATH.to_owned());
+    // None if the filter on the status excludes the machine.
+    let row = |kind: &str, place: &str, machine: &MachineView, (state, is_down): (&str, bool)| {
+        let (value, tone) = match is_down {
+            _ if machine.revoked => ("revoked", Tone::Off),
+            true => ("problem", Tone::Bad),
+            false => ("healthy", Tone::Good),
+        };
+        let sessions = Cell::count(load.get(machine.id.as_str()).copied().unwrap_or(0));
+        ["", value].contains(&visitor.view.get("status")).then(|| Row {
+            cells: cells![machine.name.as_str(), place, Cell::status(tone, sentence(state)), sessions],
+            acts: if may_manage { acts(kind, machine, &back) } else { Vec::new() },
+            key: if machine.revoked { String::new() } else { format!("{kind}/{}", machine.id) },
+            ..Row::default()
+        })
+    };
+    let connector_row = |connector: &&ConnectorView| {
+        let (machine, (state, is_down)) = (&connector.machine, state_of(connector, now_ms));
+        let mut row = row("connector", &connector.group, machine, (state.trim_start_matches("is "), is_down))?;
+        let (build, ends_ms) = attached.get(&machine.id).cloned().unwrap_or_default();
+        row.cells.extend(cells![build, certificate(ends_ms, now_ms)]);
+        Some(Row { link: Some(link("/console/activity", &[("connector", &machine.id)])), ..row })
+    };
+    let table = |title: &str, columns, rows| Table {
+        title: title.to_owned(),
+        columns,
+        rows,
+        bulk: BulkAction::offered(&[BulkAction::RevokeMachines], &visitor),
+        ..Table::default()
+    };
+    let columns = &["Connector", "Group", "Status", "Sessions", "Version", "Certificate"];
+    let first = Table {
+        links: crate::tasks::links(&visitor, &["connector", "gateway", "portal"]),
+        when_empty: "A connector runs next to your applications, and dials out to the brokers.",
+        filters: vec![Filter::choice("Status", STATUSES), Filter::Column("Group")],
+        ..table("", columns, own.iter().filter_map(connector_row).collect())
+    };
+    let gateways =
+        gateways.gateways.iter().filter_map(|it| row("gateway", &it.site, &it.machine, machine_state(&it.machine)));
+    let portals =
+        portals.portals.iter().filter_map(|it| row("portal", &it.group, &it.machine, machine_state(&it.machine)));
+    let waiting = waiting.readmissions.into_iter().map(|request| readmission(request, may_manage));
+    let others = [
+        table("Waiting for readmission", &["Machine", "Address", "Reason", "Command"], waiting.collect()),
+        table("Gateways", &["Gateway", "Site", "Status", "Sessions"], gateways.collect()),
+        table("Portals", &["Portal", "Group", "Status", "Sessions"], portals.collect()),
+    ];
+    let tables = [first].into_iter().chain(others.into_iter().filter(|table| !table.rows.is_empty()));
+    listing::page(frame, Some(search), tables.collect())
+}
+
+fn title(connectors: &[&ConnectorView], now_ms: u64) -> String {
+    let states = connectors.iter().map(|it| (&it.machine.name, state_of(it, now_ms)));
+    let down = Vec::from_iter(states.filter(|(_, (_, is_down))| *is_down));
+    match (connectors.len(), &down[..]) {
         (0, _) => "No connectors yet".to_owned(),
         (all, []) => format!("{}, all healthy", count(all, "connector")),
-        (_, [one]) => format!("{} {}", one.name, one.state),
+        (_, [(name, (state, _))]) => format!("{name} {state}"),
         (all, down) => format!("{} of {} need attention", down.len(), count(all, "connector")),
+    }
+}
+
+fn readmission(request: ReadmissionView, may_manage: bool) -> Row {
+    let command = match request.needs_target {
+        true => Cell::code(format!("selvedge cluster readmit {} --target NAME", request.id)),
+        false => Cell::default(),
     };
-    let frame = Frame::new(&visitor, PATH, title, "selvedge connector list");
-    let frame = frame.without([connectors.missing.clone(), sessions.missing.clone()].concat()).live();
-    let end = |kind: &str, place: &str, end: &MachineView| {
-        let (state, is_down) = machine_state(end);
-        let acts = if may_manage { acts(kind, end, PATH) } else { Vec::new() };
-        let sessions = load.get(end.id.as_str()).copied().unwrap_or_default();
-        EndRow { name: end.name.clone(), place: place.to_owned(), state, is_down, sessions, acts }
-    };
-    let gateways = gateways.gateways.iter().map(|gateway| end("gateway", &gateway.site, &gateway.machine)).collect();
-    let portals = portals.portals.iter().map(|portal| end("portal", &portal.group, &portal.machine)).collect();
-    let others = [("Gateway", "Site", gateways), ("Portal", "Group", portals)];
-    let mut links = crate::tasks::links(&visitor, &["connector", "gateway", "portal"]);
-    let frame = frame.promote(&mut links);
-    let with_button = |request: ReadmissionView| {
-        let act = Act {
-            action: "readmit",
-            subject: request.id.clone(),
-            label: "Readmit",
-            warning: "",
-            back: PATH.to_owned(),
-        };
-        let acts = if may_manage && !request.needs_target { vec![act] } else { Vec::new() };
-        (request, acts)
-    };
-    let waiting = waiting.readmissions.into_iter().map(with_button).collect();
-    show(StatusCode::OK, &Page { frame, rows, others, links, waiting })
+    let act = Act { action: "readmit", subject: request.id, label: "Readmit", warning: "", back: PATH.to_owned() };
+    Row {
+        cells: cells![
+            format!("{} ({})", request.name, request.subject),
+            request.address.to_string(),
+            request.reason,
+            command
+        ],
+        acts: if may_manage && !request.needs_target { vec![act] } else { Vec::new() },
+        ..Row::default()
+    }
 }
 
 /// The state of a machine, and whether somebody should look at it.

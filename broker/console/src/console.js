@@ -97,3 +97,23 @@ document.addEventListener("keydown", (event) => {
   event.preventDefault();
   search.focus();
 });
+
+document.addEventListener("change", ({ target }) => {
+  if (!(target instanceof HTMLInputElement) || !target.matches("[data-all]")) return;
+  for (const box of target.closest("table")?.querySelectorAll("input") ?? []) {
+    if (box.type === "checkbox") box.checked = target.checked;
+  }
+});
+
+// A menu of actions closes on Escape, and on a click elsewhere.
+document.addEventListener("keydown", ({ key }) => {
+  const menu = document.querySelector("details.actions[open]");
+  if (key !== "Escape" || !menu) return;
+  menu.removeAttribute("open");
+  menu.querySelector("summary")?.focus();
+});
+
+document.addEventListener("click", ({ target }) => {
+  const menu = document.querySelector("details.actions[open]");
+  if (target instanceof Node && !menu?.contains(target)) menu?.removeAttribute("open");
+});

@@ -6,12 +6,12 @@ use selvedge_api::enrolment::KeyList;
 use selvedge_api::portal_tokens::PortalTokenList;
 use selvedge_broker_web::ask::Refused;
 use selvedge_domain::Permission;
-use selvedge_domain::words::span;
 
 use crate::act::Act;
+use crate::bulk::BulkAction;
 use crate::frame::Frame;
 use crate::input::Query;
-use crate::listing::{self, Row, Search, Table};
+use crate::listing::{self, Cell, Row, Search, Table, cells};
 use crate::tasks;
 use crate::visitor::{RefusalPage as _, Visitor};
 
@@ -20,7 +20,8 @@ const PATH: &str = "/console/credentials";
 pub(super) async fn page(visitor: Visitor, Query(search): Query<Search>) -> Result<Response, Response> {
     let tables =
         tokio::try_join!(admin_tokens(&visitor), keys(&visitor), portal_tokens(&visitor), scim_tokens(&visitor));
-    let tables = <[Table; 4]>::from(tables.map_err(Refused::page)?).into();
+    let bulk = BulkAction::offered(&[BulkAction::RevokeTokens], &visitor);
+    let tables = <[Table; 4]>::from(tables.map_err(Refused::page)?).map(|it| Table { bulk: bulk.clone(), ..it }).into();
     let frame = Frame::new(&visitor, PATH, "Active tokens", "selvedge key list");
     Ok(listing::page(frame, Some(search), tables))
 }
@@ -32,8 +33,9 @@ async fn admin_tokens(visitor: &Visitor) -> Result<Table, Refused> {
     }
     let found: TokenList = visitor.ask.own("/api/v1/tokens").await?;
     let rows = found.tokens.into_iter().filter(|it| it.valid.unwrap_or(!it.revoked)).map(|it| Row {
+        key: format!("tokens/{}", it.id),
         acts: revoke(visitor, "revoke-token", it.id, "This cannot be undone. Credentials it created stay valid."),
-        cells: vec![it.name, it.role, left(visitor, it.expires_ms), maker(it.made_by)],
+        cells: cells![it.name, it.role, left(visitor, it.expires_ms), maker(it.made_by)],
         ..Row::default()
     });
     let columns = &["Name", "Role", "Expires in", "Created by"];
@@ -44,6 +46,7 @@ async fn admin_tokens(visitor: &Visitor) -> Result<Table, Refused> {
         links: tasks::links(visitor, &["token"]),
         columns,
         rows: rows.collect(),
+        ..Table::default()
     })
 }
 
@@ -52,11 +55,12 @@ async fn keys(visitor: &Visitor) -> Result<Table, Refused> {
     let now_ms = visitor.ask.context.cluster.now_ms();
     let valid = found.keys.into_iter().filter(|it| !it.revoked && it.uses < it.uses_max && it.expires_ms > now_ms);
     let rows = valid.map(|it| Row {
+        key: format!("keys/{}", it.id),
         acts: revoke(visitor, "revoke-key", it.id, "This cannot be undone. Enrolled machines are not affected."),
-        cells: vec![
+        cells: cells![
             it.name,
             format!("{}: {}", it.kind, it.target),
-            (it.uses_max - it.uses).to_string(),
+            Cell::count((it.uses_max - it.uses) as usize),
             left(visitor, Some(it.expires_ms)),
             maker(it.made_by),
         ],
@@ -69,8 +73,9 @@ async fn keys(visitor: &Visitor) -> Result<Table, Refused> {
 async fn portal_tokens(visitor: &Visitor) -> Result<Table, Refused> {
     let found: PortalTokenList = visitor.ask.own("/api/v1/portal-tokens").await?;
     let rows = found.tokens.into_iter().map(|it| Row {
+        key: format!("portal-tokens/{}", it.id),
         acts: revoke(visitor, "revoke-portal-token", it.id, "This cannot be undone. Programs using it lose access."),
-        cells: vec![
+        cells: cells![
             it.name,
             it.application,
             it.owner.clone(),
@@ -86,7 +91,7 @@ async fn portal_tokens(visitor: &Visitor) -> Result<Table, Refused> {
 async fn scim_tokens(visitor: &Visitor) -> Result<Table, Refused> {
     let found: DirectoryList = visitor.ask.own("/api/v1/directories").await?;
     let rows = found.directories.into_iter().filter(|it| !it.local).map(|it| Row {
-        cells: vec![it.name, it.token_made_by.unwrap_or_else(|| "Not recorded, or no token".to_owned())],
+        cells: cells![it.name, it.token_made_by.unwrap_or_else(|| "Not recorded, or no token".to_owned())],
         ..Row::default()
     });
     let links = tasks::links(visitor, &["scim"]);
@@ -99,9 +104,8 @@ fn revoke(visitor: &Visitor, action: &'static str, subject: String, warning: &'s
     visitor.may(Permission::Enrol).then_some(act).into_iter().collect()
 }
 
-fn left(visitor: &Visitor, expires_ms: Option<u64>) -> String {
-    let left_ms = expires_ms.and_then(|ms| ms.checked_sub(visitor.ask.context.cluster.now_ms()));
-    left_ms.map_or_else(|| "Never".to_owned(), span)
+fn left(visitor: &Visitor, expires_ms: Option<u64>) -> Cell {
+    Cell::time_left(expires_ms.map(|ms| ms.saturating_sub(visitor.ask.context.cluster.now_ms())))
 }
 
 fn maker(made_by: Option<String>) -> String {

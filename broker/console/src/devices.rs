@@ -9,52 +9,73 @@ use selvedge_api::phones::PhoneView;
 use selvedge_api::posture::PostureView;
 use selvedge_broker_web::ask::{Ask, Refused};
 use selvedge_domain::Permission;
-use selvedge_domain::device::is_recent;
 use selvedge_domain::spec::Kind;
 use selvedge_domain::words::{some_of, span};
 use serde::Deserialize;
 
-use crate::act::Act;
+use crate::act::{Act, Acts};
+use crate::bulk::BulkAction;
 use crate::frame::{Frame, count, link, moment, plain, quoted, sentence, show, stopped};
 use crate::input::Query;
-use crate::listing::{self, Row, Search, Table};
+use crate::listing::{self, Cell, Filter, Paging, Row, Source, Table, Tone, cells};
 use crate::objects;
 use crate::visitor::{RefusalPage as _, Visitor};
 
 const PATH: &str = "/console/devices";
 const DEVICE_PATH: &str = "/console/devices/device";
-/// Each takes a request of its own.
-const SHOWN_MAX: usize = 100;
+const PAGING: Paging = Paging(&[
+    ("Device", "name"),
+    ("User", "user"),
+    ("System", "system"),
+    ("Last seen", "last_seen"),
+    ("Status", "status"),
+]);
+const STATUSES: &[(&str, &str)] = &[
+    ("signed_in", "Signed in"),
+    ("signed_out", "Signed out"),
+    ("disabled", "Disabled"),
+    ("revoked", "Revoked"),
+    ("quarantined", "Quarantined"),
+];
+const UNSEEN_DAYS: &[(&str, &str)] = &[
+    ("7", "Not seen for 7 days"),
+    ("30", "Not seen for 30 days"),
+    ("90", "Not seen for 90 days"),
+    ("365", "Not seen for a year"),
+];
+/// Each row's posture takes a request of its own.
 const REQUESTS_AT_ONCE: usize = 25;
 
-pub(super) async fn page(visitor: Visitor, Query(search): Query<Search>) -> Result<Response, Response> {
-    let ask = &visitor.ask;
-    let path = link("/api/v1/devices", &[("find", search.find.trim()), ("limit", &(SHOWN_MAX + 1).to_string())]);
-    let mut devices = ask.own::<DeviceList>(&path).await.map_err(Refused::page)?.devices;
-    let has_more = devices.len() > SHOWN_MAX;
-    devices.truncate(SHOWN_MAX);
-    let rows =
-        stream::iter(devices).map(|device| row(ask, device)).buffered(REQUESTS_AT_ONCE).try_collect::<Vec<Row>>();
-    let (rows, profiles) = tokio::try_join!(rows, objects::table(&visitor, Kind::Posture)).map_err(Refused::page)?;
-    let title = format!("{}{}", if has_more { "More than " } else { "" }, count(rows.len(), "device"));
+pub(super) async fn page(visitor: Visitor) -> Result<Response, Response> {
+    let (ask, view) = (&visitor.ask, &visitor.view);
+    let (find, status, days) = (view.get("find"), view.get("status"), view.get("last_seen"));
+    let path = PAGING.request(view, "/api/v1/devices", &[("search", find), ("status", status), ("unseen_days", days)]);
+    let answers = tokio::try_join!(ask.own::<DeviceList>(&path), objects::table(&visitor, Kind::Posture));
+    let (list, mut profiles) = answers.map_err(Refused::page)?;
+    let has_profiles = !profiles.rows.is_empty();
+    let rows = stream::iter(list.devices).map(|device| row(ask, device, has_profiles)).buffered(REQUESTS_AT_ONCE);
+    let total = list.total.unwrap_or(0);
     let devices = Table {
-        title: "Devices".to_owned(),
-        about: if has_more { "More devices exist. Search by name or serial number." } else { "" }.to_owned(),
-        columns: &[
-            "Device",
-            "User",
-            "System",
-            "Client",
-            "Serial number",
-            "Last seen",
-            "Posture passed",
-            "Posture failed",
-            "Status",
-        ],
-        rows,
+        columns: &["Device", "User", "System", "Client", "Serial number", "Posture", "Last seen", "Status"],
+        rows: rows.try_collect().await.map_err(Refused::page)?,
+        when_empty: "Devices appear here when users sign in with the client.",
+        filters: vec![Filter::choice("Status", STATUSES), Filter::choice("Last seen", UNSEEN_DAYS)],
+        bulk: BulkAction::offered(&BulkAction::DEVICES, &visitor),
+        source: Source::Paged { paging: PAGING, total },
         ..Table::default()
     };
-    Ok(listing::page(Frame::new(&visitor, PATH, title, "selvedge device list"), Some(search), vec![profiles, devices]))
+    let (mut title, mut command) = (count(total, "device"), "selvedge device list".to_owned());
+    if !days.is_empty() {
+        title += &format!(" not seen for {days} days");
+        command += &format!(" --unseen-days {}", quoted(days));
+    }
+    profiles.keep_matching(find);
+    let frame = Frame::new(&visitor, PATH, title, command);
+    Ok(listing::prefiltered(frame, "Device, user or serial number", vec![devices, profiles]))
+}
+
+pub(super) fn link_to(id: &str) -> String {
+    link(DEVICE_PATH, &[("id", id)])
 }
 
 #[derive(Deserialize)]
@@ -67,7 +88,7 @@ pub(super) struct Which {
 struct Page {
     frame: Frame,
     device: DeviceView,
-    acts: Vec<Act>,
+    acts: Acts,
     details: Vec<(&'static str, String)>,
     sections: Vec<Section>,
 }
@@ -102,7 +123,7 @@ pub(super) async fn one(visitor: Visitor, Query(Which { id }): Query<Which>) -> 
     let title = format!("{} is {}", device.name, status(&device).to_lowercase());
     let page = Page {
         frame: Frame::new(&visitor, PATH, title, format!("selvedge device show {}", quoted(&id))),
-        acts: acts(&visitor, &device, &link(DEVICE_PATH, &[("id", &id)])),
+        acts: Acts::new(acts(&visitor, &device, &link_to(&id))),
         sections: if device.revoked { Vec::new() } else { posture_sections(view, now_ms) },
         details,
         device,
@@ -155,24 +176,29 @@ fn posture_sections(view: PostureView, now_ms: u64) -> Vec<Section> {
     checks.into_iter().chain(reports).filter(|section| !section.fields.is_empty()).collect()
 }
 
-async fn row(ask: &Ask, device: DeviceView) -> Result<Row, Refused> {
-    let view = if device.revoked { None } else { Some(posture(ask, &device.id).await?) };
+async fn row(ask: &Ask, device: DeviceView, has_profiles: bool) -> Result<Row, Refused> {
+    let view = if has_profiles && !device.revoked { Some(posture(ask, &device.id).await?) } else { None };
     let lacking: Vec<String> = view.iter().flat_map(|it| &it.unsatisfied).map(|it| it.profile.clone()).collect();
-    let satisfied = view.map(|it| some_of(&it.satisfied)).unwrap_or_default();
-    let now_ms = ask.context.cluster.now_ms();
-    let last_seen = device.last_seen_ms.map(|at_ms| match is_recent(at_ms, now_ms) {
-        true => "Within the last hour".to_owned(),
-        false => format!("{} ago", span(now_ms.saturating_sub(at_ms))),
-    });
-    // Phones show only the name and this.
-    let mut status = vec![status(&device)];
-    status.extend(device.phone_problem());
-    status.extend((!lacking.is_empty()).then_some("fails a posture check"));
+    let checks = match view {
+        None => Cell::default(),
+        Some(_) if lacking.is_empty() => Cell::status(Tone::Good, "Passed"),
+        Some(_) => Cell::status(Tone::Waiting, format!("Fails {}", some_of(&lacking))),
+    };
+    let status = match (status(&device), device.phone_problem()) {
+        (status, Some(problem)) => Cell::status(Tone::Bad, format!("{status}, {problem}")),
+        (status, None) if device.held => Cell::status(Tone::Bad, status),
+        (status @ "Signed in", None) => Cell::status(Tone::Good, status),
+        (status, None) => Cell::status(Tone::Off, status),
+    };
+    let last_seen = Cell::last_seen(device.last_seen_ms, ask.context.cluster.now_ms());
     let client = device.phone.is_some().then(|| "WireGuard".to_owned()).or(device.client_version);
-    let mut cells = vec![device.name, device.user];
-    cells.extend([device.system, client, device.serial, last_seen].map(Option::unwrap_or_default));
-    cells.extend([satisfied, some_of(&lacking), status.join(", ")]);
-    Ok(Row { link: Some(link(DEVICE_PATH, &[("id", &device.id)])), cells, ..Row::default() })
+    let [system, client, serial] = [device.system, client, device.serial].map(Option::unwrap_or_default);
+    Ok(Row {
+        link: Some(link_to(&device.id)),
+        cells: cells![device.name, device.user, system, client, serial, checks, last_seen, status],
+        key: device.id,
+        ..Row::default()
+    })
 }
 
 fn status(device: &DeviceView) -> &'static str {

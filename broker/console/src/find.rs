@@ -5,7 +5,7 @@ use axum::response::{IntoResponse as _, Redirect, Response};
 use selvedge_api::config::ObjectList;
 use selvedge_api::machines::{ConnectorList, WorkloadList};
 use selvedge_api::people::{GroupList, UserList};
-use selvedge_domain::spec::{Key, Kind, Segment};
+use selvedge_domain::spec::{Key, Kind};
 use serde::Deserialize;
 
 use super::applications::segments_in;
@@ -55,14 +55,19 @@ pub(super) async fn page(visitor: Visitor, Query(Typed { q }): Query<Typed>) -> 
         Ok(segments) => segments,
         Err(refused) => return refused.page(),
     };
-    let target = Target::in_search(typed);
-    let matched = target.as_ref().and_then(|target| target.application(&ask.context));
-    if let Some(name) = matched.filter(|name| segments.objects.iter().any(|object| object.key().name == *name)) {
-        return to("/console/applications", "name", &name);
+    let segments = segments_in(segments);
+    if let Some(segment) = segments.iter().find(|segment| segment.name.eq_ignore_ascii_case(typed)) {
+        return to("/console/applications", "name", &segment.name);
     }
-    let host = target.map_or_else(|| typed.to_lowercase(), |target| target.host);
-    let is_it = |segment: &Segment| segment.name.eq_ignore_ascii_case(typed) || segment.hosts.contains(&host);
-    if let Some(segment) = segments_in(segments).into_iter().find(is_it) {
+    let mut matched = Target::applications_for(typed, &ask.context);
+    matched.retain(|name| segments.iter().any(|segment| segment.name == *name));
+    match &matched[..] {
+        [] => {}
+        [_, _, ..] if !visitor.is_only_lead => return to("/console/applications", "find", typed),
+        [name, ..] => return to("/console/applications", "name", name),
+    }
+    let host = Target::in_search(typed).map_or_else(|| typed.to_lowercase(), |target| target.host);
+    if let Some(segment) = segments.iter().find(|segment| segment.hosts.contains(&host)) {
         return to("/console/applications", "name", &segment.name);
     }
     if visitor.is_only_lead {

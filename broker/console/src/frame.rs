@@ -6,6 +6,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{Html, IntoResponse as _, Response};
 use selvedge_domain::words::span;
 
+use super::listing::View;
 use super::navigation::Navigation;
 use super::visitor::Visitor;
 
@@ -38,6 +39,7 @@ pub(super) struct Frame {
     /// Address and label of the button beside the heading.
     pub main_action: Option<(String, String)>,
     pub navigation: Navigation,
+    pub view: View,
 }
 
 impl Frame {
@@ -60,6 +62,7 @@ impl Frame {
             is_person: visitor.is_person,
             main_action: None,
             navigation: Navigation::of(visitor),
+            view: visitor.view.clone(),
         }
     }
 
@@ -174,6 +177,16 @@ pub(super) fn sentence(text: &str) -> String {
     let text = plain(text);
     let mut letters = text.chars();
     letters.next().map(|first| first.to_uppercase().chain(letters).collect()).unwrap_or_default()
+}
+
+/// `Application wiki created`: files call an application a `Segment`, and the console does not.
+pub(super) fn change_in_words(change: &selvedge_api::config::ObjectChange) -> String {
+    let words = plain(&change.in_words(""));
+    match words.split_once(' ') {
+        Some(("Segment", rest)) => format!("Application {rest}"),
+        Some(("SegmentGroup", rest)) => format!("Application group {rest}"),
+        _ => words,
+    }
 }
 
 /// Text without the marks that command lines put around names.

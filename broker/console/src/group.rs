@@ -10,14 +10,16 @@ use selvedge_domain::spec::{Key, Kind};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
+use crate::bulk::BulkAction;
 use crate::frame::{Frame, count, link, moment, quoted, sentence, show};
 use crate::input::{Form, Query};
 use crate::lifecycle::Links;
-use crate::listing::{Row, Table};
+use crate::listing::{Cell, Paging, Row, Source, Table, Tone, cells};
 use crate::related_policies::RelatedPolicies;
 use crate::visitor::{RefusalPage as _, Visitor};
 
 pub(super) const PATH: &str = "/console/groups/group";
+pub(super) const COLUMNS: &[&str] = &["Name", "Source", "Role", "Members", "Status"];
 const MEMBERS_SHOWN: &str = "50";
 /// The form for all members has a box for each.
 const MEMBERS_EDITED_MAX: usize = 1_000;
@@ -64,27 +66,36 @@ pub(super) fn link_to(unique_name: &str) -> String {
     link(PATH, &[("name", unique_name)])
 }
 
-/// The groups whose names contain a text.
-pub(super) async fn table(visitor: &Visitor, find: &str) -> Result<Table, Refused> {
-    let list: GroupList = visitor.ask.own(&link("/api/v1/groups", &[("name", find.trim())])).await?;
-    let row = |group: GroupView| Row {
-        link: Some(link_to(&group.unique_name)),
-        is_alarm: group.disabled,
-        cells: vec![
-            group.unique_name,
-            if group.created_here { "Created here".to_owned() } else { group.directory },
-            format!("{}{}", group.members, if group.disabled { " (disabled)" } else { "" }),
-        ],
-        ..Row::default()
-    };
+/// The page of groups that the visitor looks at.
+pub(super) async fn table(visitor: &Visitor) -> Result<Table, Refused> {
+    let paging = Paging(&[("Name", "name"), ("Source", "directory"), ("Role", "role"), ("Members", "members")]);
+    let path = paging.request(&visitor.view, "/api/v1/groups", &[("name", visitor.view.get("find"))]);
+    let list: GroupList = visitor.ask.own(&path).await?;
     let new = ("/console/edit?kind=Group".to_owned(), "New group".to_owned());
     Ok(Table {
         title: "Groups".to_owned(),
         links: visitor.may(Permission::Manage).then_some(new).into_iter().collect(),
-        columns: &["Name", "Source", "Members"],
+        columns: COLUMNS,
         rows: list.groups.into_iter().map(row).collect(),
+        bulk: BulkAction::offered(&BulkAction::GROUPS, visitor),
+        source: Source::Paged { paging, total: list.total.unwrap_or(0) },
         ..Table::default()
     })
+}
+
+pub(super) fn row(group: GroupView) -> Row {
+    Row {
+        link: Some(link_to(&group.unique_name)),
+        key: group.unique_name.clone(),
+        cells: cells![
+            group.unique_name,
+            if group.created_here { "Created here".to_owned() } else { group.directory },
+            if group.role == "none" { String::new() } else { sentence(&group.role) },
+            Cell::count(group.members),
+            if group.disabled { Cell::status(Tone::Off, "Disabled") } else { Cell::default() },
+        ],
+        ..Row::default()
+    }
 }
 
 pub(super) async fn open(visitor: Visitor, Query(request): Query<Request>) -> Result<Response, Response> {

@@ -13,7 +13,7 @@ use selvedge_domain::Permission;
 use selvedge_domain::spec::{Edit, Key, Object};
 use serde::Deserialize;
 
-use super::frame::{Frame, When, count, link, plain, show, stopped};
+use super::frame::{Frame, When, count, link, show, stopped};
 use super::input::{Form, Query};
 use super::review::{Difference, Draft, keys_in, objects_at, reviewed, with_key};
 use super::visitor::{RefusalPage as _, Visitor};
@@ -37,8 +37,7 @@ pub(super) fn changes(revisions: &RevisionList, now_ms: u64) -> Vec<Change> {
 }
 
 fn change(row: &RevisionView, now_ms: u64) -> Change {
-    let one = |object: &ObjectChange| plain(&object.in_words(""));
-    let objects: Vec<String> = row.changed.iter().map(one).collect();
+    let objects: Vec<String> = row.changed.iter().map(crate::frame::change_in_words).collect();
     let what = match &objects[..] {
         [] => "Policy references updated".to_owned(),
         [one] => one.clone(),

@@ -16,6 +16,7 @@ pub const PAGES: &[&str] = &[
     "/console/audit",
     "/console/audit/export",
     "/console/audit/record",
+    crate::bulk::PATH,
     "/console/edit",
     "/console/edit/preview",
     "/console/find",

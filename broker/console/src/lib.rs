@@ -13,6 +13,7 @@ mod applications;
 mod assets;
 mod attention;
 mod audit;
+mod bulk;
 mod ca;
 mod channels;
 mod chart;
@@ -69,6 +70,7 @@ mod team;
 pub mod testing;
 mod trials;
 mod updates;
+mod user_list;
 mod visitor;
 mod why;
 
@@ -95,6 +97,7 @@ fn routes() -> Vec<Route> {
         route("/console/audit/export", get(audit::export::download)),
         route("/console/audit/record", get(audit::record)),
         route("/console/browser-access", get(objects::browser_access)),
+        route(bulk::PATH, post(bulk::send)),
         route("/console/console.js", get(assets::script)),
         route("/console/credentials", get(credentials::page)),
         route("/console/devices", get(devices::page)),
@@ -115,8 +118,8 @@ fn routes() -> Vec<Route> {
         route("/console/live", get(live::follow)),
         route("/console/organisation", get(objects::organisation)),
         route("/console/names", get(form::names::suggest)),
-        route("/console/people", get(people::page)),
-        route("/console/people/export", get(people::export)),
+        route("/console/people", get(user_list::page)),
+        route("/console/people/export", get(user_list::export)),
         route(
             "/console/people/invite",
             get(invitations::open)

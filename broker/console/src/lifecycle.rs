@@ -214,7 +214,7 @@ fn section(kind: Kind) -> &'static str {
     if kind == Kind::Segment { "/console/applications" } else { "/console/groups" }
 }
 
-fn page_of(kind: Kind, name: &str) -> String {
+pub(super) fn page_of(kind: Kind, name: &str) -> String {
     match kind {
         Kind::Segment => link(section(kind), &[("name", name)]),
         Kind::Group => crate::group::link_to(name),

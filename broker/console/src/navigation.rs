@@ -147,6 +147,13 @@ impl Navigation {
     }
 }
 
+/// The section that an address belongs to; the overview if it is in no other.
+pub(super) fn section_of(address: &str) -> &'static str {
+    let path = address.split('?').next();
+    let sections = GROUPS.iter().flat_map(|(_, sections)| *sections).map(|(path, ..)| *path);
+    sections.chain([TEAM.0]).find(|own| Some(*own) == path).unwrap_or("/console")
+}
+
 fn has_provider(state: &State) -> bool {
     state.rows::<Directory>().any(|directory| !directory.is_local || directory.login.is_some())
 }

@@ -11,7 +11,7 @@ use selvedge_domain::words::some_of;
 use crate::editor::{ObjectForm, link_to};
 use crate::frame::{Frame, sentence};
 use crate::input::Query;
-use crate::listing::{self, Row, Search, Table};
+use crate::listing::{self, Cell, Row, Search, Table};
 use crate::visitor::{RefusalPage as _, Visitor};
 
 pub(super) async fn sites(visitor: Visitor, Query(search): Query<Search>) -> Response {
@@ -27,7 +27,7 @@ pub(super) async fn browser_access(visitor: Visitor, Query(search): Query<Search
 
 pub(super) async fn groups(visitor: Visitor, Query(search): Query<Search>) -> Response {
     let frame = Frame::new(&visitor, "/console/groups", "User and application groups", "selvedge group list");
-    let tables = tokio::try_join!(crate::group::table(&visitor, &search.find), table(&visitor, Kind::SegmentGroup));
+    let tables = tokio::try_join!(crate::group::table(&visitor), table(&visitor, Kind::SegmentGroup));
     match tables {
         Ok((users, applications)) => listing::page(frame, Some(search), vec![users, applications]),
         Err(refused) => refused.page(),
@@ -56,7 +56,11 @@ pub(super) async fn table(visitor: &Visitor, kind: Kind) -> Result<Table, Refuse
     let new = (format!("/console/edit?kind={kind:?}"), format!("New {noun}"));
     let row = |object: &Object| {
         let name = object.key().name;
-        Row { link: Some(link_to(kind, &name)), cells: [vec![name], cells(object)].concat(), ..Row::default() }
+        Row {
+            link: Some(link_to(kind, &name)),
+            cells: [name].into_iter().chain(cells(object)).map(Cell::from).collect(),
+            ..Row::default()
+        }
     };
     let (about, columns) = heading(kind);
     Ok(Table {
@@ -65,6 +69,7 @@ pub(super) async fn table(visitor: &Visitor, kind: Kind) -> Result<Table, Refuse
         links: visitor.may(Permission::Manage).then_some(new).into_iter().collect(),
         columns,
         rows: of_kind(&visitor.ask, kind).await?.iter().map(row).collect(),
+        ..Table::default()
     })
 }
 

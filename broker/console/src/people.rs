@@ -1,218 +1,30 @@
-//! Users, groups and workloads: search, and what can be done about each.
+//! The pages of one user and of one workload.
 
 use std::sync::Arc;
 
 use askama::Template;
 use axum::extract::State;
-use axum::http::{StatusCode, header};
-use axum::response::{IntoResponse as _, Response};
+use axum::http::StatusCode;
+use axum::response::Response;
 use selvedge_api::access::{LoginList, MadeView};
 use selvedge_api::activity::ActivityQuery;
 use selvedge_api::explain::{ReachableView, WhatCan};
 use selvedge_api::machines::{DeviceList, DeviceView, WorkloadList, WorkloadView};
-use selvedge_api::people::{GroupList, GroupView, UserList, UserView};
-use selvedge_api::user_export::UserFilter;
+use selvedge_api::people::{UserList, UserView};
 use selvedge_broker_web::Context;
-use selvedge_broker_web::api::user_export;
-use selvedge_broker_web::ask::Refused;
 use selvedge_domain::rows::User;
 use selvedge_domain::words::{self, span};
 use selvedge_domain::{Id, Permission};
 use serde::Deserialize;
 
-use super::act::Act;
+use super::act::{Act, Acts};
 use super::audit::{Line, lines};
 use super::chart::Charts;
 use super::frame::{Frame, When, count, link, quoted, show, stopped};
 use super::input::Query;
 use super::visitor::{RefusalPage as _, Visitor};
 
-/// Rows of each kind on a page.
-const SHOWN_MAX: usize = 50;
 const RECORDS_SHOWN: usize = 10;
-
-#[derive(Deserialize)]
-pub(super) struct Asked {
-    /// Part of a name.
-    #[serde(default)]
-    find: String,
-    /// ID of a group whose members to show.
-    #[serde(default)]
-    group: String,
-    /// Only users who have not accepted their invitation.
-    #[serde(default)]
-    pending: bool,
-    /// ID of the last user on the previous page.
-    #[serde(default)]
-    after: String,
-}
-
-impl Asked {
-    /// A path with this filter and further parameters.
-    fn link(&self, path: &str, more: &[(&str, &str)]) -> String {
-        let pending = if self.pending { "true" } else { "" };
-        let mut query = vec![("find", self.find.trim()), ("group", self.group.as_str()), ("pending", pending)];
-        query.extend_from_slice(more);
-        query.retain(|(_, value)| !value.is_empty());
-        link(path, &query)
-    }
-}
-
-#[derive(Template)]
-#[template(path = "console/people.html")]
-struct Page {
-    frame: Frame,
-    find: String,
-    group: String,
-    users: Vec<UserRow>,
-    pending: bool,
-    next_page: Option<String>,
-    export: String,
-    more_groups: bool,
-    groups: Vec<GroupRow>,
-    workloads: Vec<WorkloadRow>,
-    /// Devices with a name like this, and whose they are.
-    devices: Vec<(String, String, String)>,
-}
-
-struct UserRow {
-    link: String,
-    name: String,
-    display_name: String,
-    groups: String,
-    state: &'static str,
-    is_blocked: bool,
-}
-
-struct GroupRow {
-    link: String,
-    name: String,
-    directory: String,
-    members: String,
-    role: String,
-}
-
-struct WorkloadRow {
-    link: String,
-    name: String,
-    state: &'static str,
-    instances: String,
-}
-
-pub(super) async fn page(visitor: Visitor, Query(asked): Query<Asked>) -> Response {
-    let (find, limit) = (asked.find.trim(), SHOWN_MAX.to_string());
-    let users = asked.link("/api/v1/users", &[("limit", &limit), ("after", &asked.after)]);
-    let groups = link("/api/v1/groups", &[("name", find), ("limit", &limit)]);
-    let ask = &visitor.ask;
-    let devices = link("/api/v1/devices", &[("name", find), ("limit", if find.is_empty() { "0" } else { &limit })]);
-    let answers = tokio::try_join!(
-        ask.own::<UserList>(&users),
-        ask.own::<GroupList>(&groups),
-        ask.own::<WorkloadList>("/api/v1/workloads"),
-        ask.own::<DeviceList>(&devices)
-    );
-    let (users, groups, workloads, devices) = match answers {
-        Ok(answers) => answers,
-        Err(refused) => return refused.page(),
-    };
-    let group = groups.groups.iter().find(|group| group.id == asked.group).map(|group| group.unique_name.clone());
-    let is_found = |workload: &&WorkloadView| workload.name.to_lowercase().contains(&find.to_lowercase());
-    let mut page = Page {
-        frame: Frame::new(&visitor, "/console/people", "", command(&asked)),
-        users: users.users.iter().map(UserRow::new).collect(),
-        pending: asked.pending,
-        next_page: users.next.as_deref().map(|after| asked.link("/console/people", &[("after", after)])),
-        export: asked.link("/console/people/export", &[]),
-        more_groups: groups.more,
-        groups: groups.groups.iter().map(GroupRow::new).collect(),
-        workloads: workloads.workloads.iter().filter(is_found).take(SHOWN_MAX).map(WorkloadRow::new).collect(),
-        devices: devices.devices.iter().map(device_row).collect(),
-        group: asked.group.clone(),
-        find: asked.find,
-    };
-    let found = count(page.users.len(), "user");
-    let found = if users.more || !asked.after.is_empty() { format!("More than {found}") } else { found };
-    if page.frame.may_manage && asked.pending && !page.users.is_empty() {
-        page.frame = page.frame.action("/console/people/invite?resend=all", "Resend all invitations");
-    } else if page.frame.may_manage {
-        page.frame = page.frame.action("/console/task?task=invite", "Invite a user");
-    }
-    page.frame.title = if asked.pending {
-        format!("{found} yet to accept an invitation")
-    } else if !asked.group.is_empty() {
-        format!("{found} in {}", group.unwrap_or_else(|| "this group".to_owned()))
-    } else if page.find.is_empty() {
-        "Users, groups and workloads".to_owned()
-    } else if page.users.is_empty()
-        && (!page.groups.is_empty() || !page.workloads.is_empty() || !page.devices.is_empty())
-    {
-        format!("Results for {}", page.find.trim())
-    } else if page.users.is_empty() {
-        format!("No results for {}", page.find.trim())
-    } else {
-        format!("{found} matching {}", page.find.trim())
-    };
-    show(StatusCode::OK, &page)
-}
-
-/// The users that the page's filter matches, as a file.
-pub(super) async fn export(visitor: Visitor, Query(asked): Query<Asked>) -> Result<Response, Response> {
-    let group = Some(asked.group).filter(|id| !id.is_empty());
-    let filter = UserFilter { find: asked.find.trim().to_owned(), group, pending: asked.pending };
-    let export = user_export::of(&visitor.ask, filter).await.map_err(|problem| Refused::from(problem).page())?;
-    let csv = tokio::task::spawn_blocking(move || export.csv()).await;
-    let csv = csv.map_err(|error| stopped(StatusCode::INTERNAL_SERVER_ERROR, "Export failed", &error.to_string()))?;
-    let name = (header::CONTENT_DISPOSITION, "attachment; filename=\"users.csv\"");
-    Ok(([name, (header::CONTENT_TYPE, "text/csv; charset=utf-8")], csv).into_response())
-}
-
-fn command(asked: &Asked) -> String {
-    let option =
-        |name: &str, value: &str| if value.is_empty() { String::new() } else { format!(" --{name} {}", quoted(value)) };
-    let pending = if asked.pending { " --pending" } else { "" };
-    format!("selvedge user list{}{}{pending}", option("name", asked.find.trim()), option("group", &asked.group))
-}
-
-fn device_row(device: &DeviceView) -> (String, String, String) {
-    let user = device.user.clone();
-    (device.name.clone(), link("/console/people", &[("find", &user)]), user)
-}
-
-impl UserRow {
-    fn new(user: &UserView) -> Self {
-        Self {
-            link: link("/console/people/user", &[("id", &user.id)]),
-            name: user.user_name.clone(),
-            display_name: user.display_name.clone(),
-            groups: words::some_of(&user.groups),
-            state: user.status(),
-            is_blocked: user.blocked().is_some(),
-        }
-    }
-}
-
-impl GroupRow {
-    fn new(group: &GroupView) -> Self {
-        Self {
-            link: crate::group::link_to(&group.unique_name),
-            name: group.unique_name.clone(),
-            directory: if group.created_here { String::new() } else { group.directory.clone() },
-            members: count(group.members, "member"),
-            role: Some(group.role.clone()).filter(|role| role != "none").unwrap_or_default(),
-        }
-    }
-}
-
-impl WorkloadRow {
-    fn new(workload: &WorkloadView) -> Self {
-        Self {
-            link: link("/console/people/workload", &[("id", &workload.id)]),
-            name: workload.name.clone(),
-            state: if workload.revoked { "revoked" } else { "" },
-            instances: instances(workload),
-        }
-    }
-}
 
 #[derive(Deserialize)]
 pub(super) struct Which {
@@ -236,7 +48,7 @@ struct Person {
     about: Vec<String>,
     /// Name of the user or workload.
     name: String,
-    acts: Vec<Act>,
+    acts: Acts,
     /// Credentials that the user made as an administrator.
     made: Vec<String>,
     /// Name and description of each credential that acts as the user.
@@ -278,7 +90,7 @@ struct Device {
     id: String,
     name: String,
     about: String,
-    acts: Vec<Act>,
+    acts: Acts,
 }
 
 struct Reachable {
@@ -378,7 +190,7 @@ pub(super) async fn user(
             id: device.id.clone(),
             name: device.name.clone(),
             about: format!("{state}enrolled {} ago, {login}", enrolled.ago),
-            acts,
+            acts: Acts::of_row(acts, &device.name),
         }
     };
     let devices: Vec<Device> = devices.devices.iter().filter(|device| !device.revoked).map(device).collect();
@@ -427,7 +239,7 @@ pub(super) async fn user(
         about: about.into_iter().filter(|part| !part.is_empty()).collect(),
         made,
         logins,
-        acts,
+        acts: Acts::new(acts),
         enrols: visitor.may(Permission::Enrol).then(|| Enrols {
             kind: "device",
             target: format!("{}/{name}", user.directory),
@@ -493,7 +305,7 @@ pub(super) async fn workload(
             Some(site) => vec![format!("Workload at {site}"), words::some_of(&workload.addresses)],
             None => vec!["Workload".to_owned(), instances(workload)],
         },
-        acts: if visitor.may(Permission::Manage) && !revoked { vec![act] } else { Vec::new() },
+        acts: Acts::new(if visitor.may(Permission::Manage) && !revoked { vec![act] } else { Vec::new() }),
         enrols: can_enrol.then_some(Enrols {
             kind: "workload",
             target: name,
@@ -514,7 +326,7 @@ fn login_row(login: MadeView, now_ms: u64) -> (String, String) {
     (login.name, login.kind + &left)
 }
 
-fn instances(workload: &WorkloadView) -> String {
+pub(super) fn instances(workload: &WorkloadView) -> String {
     let instances = count(workload.instances as usize + workload.joined, "instance");
     match workload.join_rules.as_slice() {
         [] => instances,

@@ -7,7 +7,7 @@ use selvedge_domain::Permission;
 
 use crate::act::Act;
 use crate::frame::{Frame, count, link};
-use crate::listing::{self, Row, Table};
+use crate::listing::{self, Row, Table, cells};
 use crate::visitor::{RefusalPage as _, Visitor};
 
 pub(super) const PATH: &str = "/console/phones";
@@ -54,10 +54,11 @@ fn row(access: &PhoneAccessView, may_manage: bool) -> Row {
         false => act("enable-phones", "Turn on", ""),
     };
     Row {
-        cells: vec![name.clone(), access.endpoint.clone(), access.groups.join(", "), access.coverage(), status],
+        cells: cells![name.clone(), access.endpoint.clone(), access.groups.join(", "), access.coverage(), status],
         link: may_manage.then(|| form_link(access)),
         is_alarm: access.problem.is_some() || access.outdated > 0,
         acts: may_manage.then_some(switch).into_iter().collect(),
+        ..Row::default()
     }
 }
 

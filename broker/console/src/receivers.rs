@@ -12,7 +12,7 @@ use selvedge_domain::spec::Kind;
 use crate::act::Act;
 use crate::frame::{Frame, count, plain};
 use crate::guides::Topic;
-use crate::listing::{self, Row, Table};
+use crate::listing::{self, Row, Table, cells};
 use crate::visitor::{RefusalPage as _, Visitor};
 
 const PATH: &str = "/console/receivers";
@@ -28,7 +28,7 @@ pub(super) async fn page(visitor: Visitor) -> Result<Response, Response> {
     let is_for_records = |view: &ReceiverView| view.format.known().is_none_or(|format| !format.is_for_people());
     let keeping = by_name.values().filter(|views| is_for_records(views[0])).count();
     let title = match rows.iter().find(|row| row.is_alarm) {
-        Some(row) => format!("Log delivery to {} has errors", row.cells[0]),
+        Some(row) => format!("Log delivery to {} has errors", row.cells[0].text),
         None if keeping == 0 => "The audit log is stored only on the brokers".to_owned(),
         None => format!("The audit log streams to {}", count(keeping, "receiver")),
     };
@@ -75,12 +75,13 @@ fn row(views: &[&ReceiverView], may_manage: bool) -> Row {
         link: Some(crate::editor::link_to(Kind::Receiver, name)),
         is_alarm: failure.is_some(),
         acts: if may_manage { acts } else { Vec::new() },
-        cells: vec![
+        cells: cells![
             name.clone(),
             address.clone(),
             format!("{protocol}, {format}{}", if *tls { "" } else { ", no TLS" }),
             views.iter().map(|view| view.waiting).sum::<u64>().to_string(),
             failure.unwrap_or_else(|| usual.to_owned()),
         ],
+        ..Row::default()
     }
 }

@@ -316,6 +316,14 @@ impl Draft {
         console_page(&self.next)
     }
 
+    /// After a rename, the next page does not exist unless the change is applied.
+    fn cancel_page(&self) -> String {
+        match &serde_json::from_str::<Vec<Edit>>(&self.edits).unwrap_or_default()[..] {
+            [edit] if edit.new_name.is_some() => crate::lifecycle::page_of(edit.kind(), &edit.name),
+            _ => self.next_page().to_owned(),
+        }
+    }
+
     fn values(&self) -> Values {
         serde_json::from_str(&self.form).unwrap_or_default()
     }
@@ -530,7 +538,7 @@ impl Difference {
             _ => ("", line.to_owned()),
         };
         let lines = diff::lines(&text(before), &text(after)).lines().map(marked).collect();
-        Self { heading: plain(&change.in_words("")), lines }
+        Self { heading: crate::frame::change_in_words(change), lines }
     }
 }
 

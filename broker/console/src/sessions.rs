@@ -16,13 +16,12 @@ use selvedge_domain::words::size;
 use serde::Deserialize;
 
 use super::act::Act;
+use super::bulk::BulkAction;
 use super::frame::{Frame, When, count, link, show};
 use super::input::Query;
+use super::listing::{self, Cell, Filter, Lists, Table, View, cells};
 use super::target::Target;
 use super::visitor::{RefusalPage as _, Visitor};
-
-/// Sessions in the table; the search finds the others.
-const SHOWN_MAX: usize = 500;
 
 #[derive(Deserialize)]
 pub(super) struct Asked {
@@ -38,14 +37,11 @@ pub(super) struct Asked {
 #[template(path = "console/sessions.html")]
 struct Page {
     frame: Frame,
-    find: String,
     /// How many sessions each broker carries.
     places: String,
     /// ID of the session whose details are shown.
     chosen: String,
-    rows: Vec<Row>,
-    /// Sessions that are not in the table.
-    more: usize,
+    lists: Lists,
     detail: Option<Detail>,
 }
 
@@ -53,13 +49,12 @@ struct Row {
     id: String,
     is_paused: bool,
     is_offline: bool,
-    link: String,
     who: String,
     device: String,
     application: String,
     broker: String,
     since: When,
-    size: String,
+    bytes: u64,
     started_ms: u64,
     phases: String,
 }
@@ -100,39 +95,42 @@ pub(super) async fn page(
     answers.rows().for_each(|(broker, _)| *by_broker.entry(broker).or_default() += 1);
     let all: usize = by_broker.values().sum();
     let places: Vec<String> = by_broker.iter().map(|(broker, count)| format!("{count} through {broker}")).collect();
-    let mut rows: Vec<Row> = answers.rows().map(|(broker, row)| Row::new(broker, row, now_ms, &asked.find)).collect();
+    let mut rows: Vec<Row> = answers.rows().map(|(broker, row)| Row::new(broker, row, now_ms)).collect();
     let wanted = Target::in_search(&asked.find).map_or_else(|| asked.find.trim().to_lowercase(), |it| it.to_string());
     let has_it = |row: &Row| {
         [&row.who, &row.device, &row.application, &row.id].iter().any(|text| text.to_lowercase().contains(&wanted))
     };
     rows.retain(has_it);
     rows.sort_by_key(|row| std::cmp::Reverse(row.started_ms));
-    let more = rows.len().saturating_sub(SHOWN_MAX);
-    rows.truncate(SHOWN_MAX);
     let detail = match rows.iter().find(|row| row.id == asked.id) {
-        Some(row) => detail(&visitor, row, now_ms, &asked.find).await,
+        Some(row) => detail(&visitor, row, now_ms).await,
         None => None,
     };
-    let title = match (all, more + rows.len()) {
+    let title = match (all, rows.len()) {
         (0, _) => "No active sessions".to_owned(),
         (_, found) if !wanted.is_empty() => format!("{found} of {}", count(all, "session")),
         _ => count(all, "session"),
     };
     let frame =
         Frame::new(&visitor, "/console/sessions", title, "selvedge session list").without(answers.missing).live();
-    show(
-        StatusCode::OK,
-        &Page { frame, find: asked.find, places: places.join(", "), chosen: asked.id, rows, more, detail },
-    )
+    let table = Table {
+        columns: &["User", "Application", "Broker", "Duration", "Transferred"],
+        rows: rows.into_iter().map(|row| row.listed(&visitor.view, now_ms)).collect(),
+        when_empty: "Sessions appear here when users connect to applications.",
+        filters: vec![Filter::Column("Broker")],
+        bulk: BulkAction::offered(&[BulkAction::EndSessions], &visitor),
+        ..Table::default()
+    };
+    let lists = Lists::new(&visitor.view, Some("User, device or application"), vec![table]);
+    show(StatusCode::OK, &Page { frame, places: places.join(", "), chosen: asked.id, lists, detail })
 }
 
 impl Row {
-    fn new(broker: &str, row: &SessionView, now_ms: u64, find: &str) -> Self {
+    fn new(broker: &str, row: &SessionView, now_ms: u64) -> Self {
         let session = &row.session;
         let id = session.session.clone();
         let udp = if session.transport == "udp" { "/udp" } else { "" };
         Self {
-            link: link("/console/sessions", &[("find", find), ("id", &id)]),
             who: row.principal_name.clone().unwrap_or_default(),
             device: row.presenter_name.clone().unwrap_or_default(),
             application: format!("{}:{}{udp}", session.host, session.port),
@@ -140,16 +138,29 @@ impl Row {
             is_paused: session.paused,
             is_offline: session.offline,
             since: When::new(session.started_ms, now_ms),
-            size: size(session.up_bytes + session.down_bytes),
+            bytes: session.up_bytes + session.down_bytes,
             started_ms: session.started_ms,
             phases: session.setup.map(phases).unwrap_or_default(),
             id,
         }
     }
+
+    fn listed(self, view: &View, now_ms: u64) -> listing::Row {
+        let application =
+            Cell::from(self.application).tagged(self.is_paused, "paused").tagged(self.is_offline, "offline");
+        let duration = Cell::amount(now_ms.saturating_sub(self.started_ms), self.since.ago);
+        listing::Row {
+            link: view.with(&[("id", &self.id)]),
+            is_current: view.get("id") == self.id,
+            cells: cells![self.who, application, self.broker, duration, Cell::amount(self.bytes, size(self.bytes))],
+            key: self.id,
+            ..listing::Row::default()
+        }
+    }
 }
 
 /// Finds the record of a session's decision; its broker has it.
-async fn detail(visitor: &Visitor, row: &Row, now_ms: u64, find: &str) -> Option<Detail> {
+async fn detail(visitor: &Visitor, row: &Row, now_ms: u64) -> Option<Detail> {
     let path = link("/api/v1/audit/search", &[("id", &row.id), ("kind", "session.open"), ("limit", "1")]);
     let answers = visitor.ask.all::<FoundList>(&path).await.ok()?;
     let (_, found) = answers.rows().next()?;
@@ -165,7 +176,7 @@ async fn detail(visitor: &Visitor, row: &Row, now_ms: u64, find: &str) -> Option
     };
     let may_end =
         visitor.is_only_lead || visitor.manages(&Key { kind: Kind::Segment, name: record.about.segment_name.clone() });
-    let back = link("/console/sessions", &[("find", find)]);
+    let back = visitor.view.with(&[("id", "")])?;
     let mut paths: Vec<Path> = record.candidates.iter().map(path).collect();
     // The chosen one first, then by cost.
     paths.sort_by_key(|path| !path.lost.is_empty());

@@ -1,4 +1,4 @@
-// Sorts and filters the rows that a page shows.
+// Sorts and filters the tables of reports. Lists are arranged by the server.
 
 /** Tables get a filter from this many rows on, unless their page has a search. */
 const FILTER_ROWS_MIN = 4;
@@ -60,7 +60,9 @@ function arrangeTable(table) {
  * @param {ParentNode} page
  */
 export function arrange(page) {
-  page.querySelectorAll("table").forEach(arrangeTable);
+  for (const table of page.querySelectorAll("table")) {
+    if (!table.closest(".rows")) arrangeTable(table);
+  }
 }
 
 document.addEventListener("click", ({ target }) => {

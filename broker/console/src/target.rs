@@ -5,6 +5,8 @@ use std::fmt;
 use selvedge_broker_web::Context;
 use selvedge_broker_web::api::health::segment_of;
 use selvedge_domain::name::Host;
+use selvedge_domain::rows::Transport;
+use selvedge_domain::segment::Endpoint;
 use selvedge_domain::words::{InvalidTarget, host_and_port};
 
 /// A parsed target. It is displayed as `host:port`, like the targets of sessions and access requests.
@@ -25,6 +27,18 @@ impl Target {
     /// Parses the text of a search box, which may also be a name. Names of applications never contain a colon.
     pub fn in_search(text: &str) -> Option<Self> {
         Self::parse(text).ok().filter(|_| text.contains(':'))
+    }
+
+    /// The names of the applications that a search finds by their wildcards and networks too, the most specific first.
+    /// Without a port, any port matches. The caller checks that the visitor may list applications.
+    pub fn applications_for(text: &str, context: &Context) -> Vec<String> {
+        let Ok(target) = Self::parse(text) else { return Vec::new() };
+        let (None, Ok(host)) = (target.port, Host::parse(&target.host)) else {
+            return Vec::from_iter(target.application(context));
+        };
+        let indexes = context.decider.indexes(&context.cluster.state());
+        let considered = indexes.segments.considered(&Endpoint { host, port: 1, transport: Transport::Tcp });
+        considered.into_iter().map(|it| it.name).collect()
     }
 
     /// The name of the most specific matching application. The caller checks that the visitor may list applications.

@@ -12,10 +12,11 @@ use selvedge_domain::words::some_of;
 use serde::Deserialize;
 
 use crate::applications::{sample, segments_in};
+use crate::bulk::BulkAction;
 use crate::editor::link_to;
 use crate::frame::{Frame, count, link, quoted, sentence, stopped};
 use crate::input::Query;
-use crate::listing::{self, Row, Search, Table};
+use crate::listing::{self, Cell, Row, Search, Table, Tone, cells};
 use crate::objects::of_kind;
 use crate::visitor::{RefusalPage as _, Visitor};
 
@@ -48,12 +49,17 @@ pub(super) async fn page(visitor: Visitor, Query(selection): Query<Selection>) -
     }
     let row = |segment: &Segment| Row {
         link: Some(link(PATH, &[("name", &segment.name)])),
-        cells: vec![
+        cells: cells![
             segment.name.clone(),
             destinations(segment),
             ports(segment),
-            if is_disabled(segment) { "Disabled" } else { "Enabled" }.to_owned(),
+            if is_disabled(segment) {
+                Cell::status(Tone::Off, "Disabled")
+            } else {
+                Cell::status(Tone::Good, "Enabled")
+            },
         ],
+        key: segment.name.clone(),
         ..Row::default()
     };
     let delegations = visitor.delegations();
@@ -66,6 +72,8 @@ pub(super) async fn page(visitor: Visitor, Query(selection): Query<Selection>) -
             links: vec![(link("/console/edit", &[("kind", "Segment"), ("groups", group)]), label)],
             columns: &["Application", "Hosts", "Ports", "Status"],
             rows: segments.iter().filter(|segment| has_name(&segment.groups, group)).map(row).collect(),
+            bulk: BulkAction::offered(&BulkAction::APPLICATIONS, &visitor),
+            ..Table::default()
         }
     };
     let title = match segments.len() {
@@ -122,7 +130,7 @@ async fn policies(visitor: &Visitor, segment: &Segment) -> Result<Table, Refused
         let meaning = crate::meaning::of(policy).filter(|_| applies && visitor.manages(&object.key()))?;
         let meaning = if policy.simulate { format!("Simulation only: {meaning}") } else { meaning };
         let link = Some(link_to(Kind::Policy, &policy.name));
-        Some(Row { link, cells: vec![policy.name.clone(), meaning], ..Row::default() })
+        Some(Row { link, cells: cells![policy.name.clone(), meaning], ..Row::default() })
     };
     Ok(Table {
         title: "Your policies".to_owned(),
@@ -152,7 +160,7 @@ async fn users(visitor: &Visitor, segment: &Segment) -> Result<Table, Refused> {
     };
     let row = |principal: PrincipalView| Row {
         link: Some(link("/console/why", &[("user", &principal.name), ("to", &segment.name)])),
-        cells: vec![principal.name, principal.directory.unwrap_or_default()],
+        cells: cells![principal.name, principal.directory.unwrap_or_default()],
         ..Row::default()
     };
     Ok(Table {
@@ -161,7 +169,7 @@ async fn users(visitor: &Visitor, segment: &Segment) -> Result<Table, Refused> {
             count(found.count, "user")
         ),
         columns: &["User or workload", "Directory"],
-        rows: found.principals.into_iter().take(listing::SHOWN_MAX).map(row).collect(),
+        rows: found.principals.into_iter().map(row).collect(),
         ..table
     })
 }

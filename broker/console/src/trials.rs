@@ -11,7 +11,7 @@ use selvedge_domain::spec::Kind;
 
 use crate::editor::link_to;
 use crate::frame::{Frame, plain, quoted, sentence};
-use crate::listing::{self, Row, Table};
+use crate::listing::{self, Row, Table, cells};
 use crate::visitor::Visitor;
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(45);
@@ -60,7 +60,7 @@ fn page<T>(
     let row = |(broker, answer)| {
         let error = error(answer);
         let result = sentence(error.as_deref().unwrap_or("passed"));
-        Row { cells: vec![broker, result], is_alarm: error.is_some(), ..Row::default() }
+        Row { cells: cells![broker, result], is_alarm: error.is_some(), ..Row::default() }
     };
     let rows: Vec<Row> = answers.given.into_iter().map(row).collect();
     let links = vec![(link_to(kind, &frame.title), "Edit settings".to_owned())];
@@ -71,6 +71,7 @@ fn page<T>(
     } else {
         " could not be tested on every broker"
     };
-    let table = Table { title: "Results".to_owned(), about, links, columns: &["Broker", "Result"], rows };
+    let table =
+        Table { title: "Results".to_owned(), about, links, columns: &["Broker", "Result"], rows, ..Table::default() };
     listing::page(frame.without(answers.missing), None, vec![table])
 }

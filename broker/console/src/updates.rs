@@ -9,7 +9,7 @@ use serde::Deserialize;
 use crate::act::Act;
 use crate::frame::{Frame, link, sentence};
 use crate::input::Query;
-use crate::listing::{self, Row, Table};
+use crate::listing::{self, Row, Table, cells};
 use crate::tasks;
 use crate::visitor::{RefusalPage as _, Visitor};
 
@@ -40,11 +40,12 @@ pub(super) async fn page(visitor: Visitor, Query(filter): Query<Filter>) -> Resu
         links: Vec::new(),
         columns: &["Group", "Target", "Up to date", "Window", "Canaries", "Status"],
         rows: group_rows(&status.groups, may_manage),
+        ..Table::default()
     };
     let tables = vec![groups, machines(&status, &filter), releases(&status, may_manage)];
     let frame = Frame::new(&visitor, PATH, title(&status.groups), "selvedge update");
     let frame = frame.promote(&mut tasks::links(&visitor, &["update"])).live();
-    Ok(listing::prefiltered(frame, filter.find, tables))
+    Ok(listing::prefiltered(frame, "Name", tables))
 }
 
 fn title(groups: &[UpdateGroupView]) -> String {
@@ -73,7 +74,7 @@ fn title(groups: &[UpdateGroupView]) -> String {
 
 fn group_rows(groups: &[UpdateGroupView], may_manage: bool) -> Vec<Row> {
     let row = |group: &UpdateGroupView| Row {
-        cells: vec![
+        cells: cells![
             group.name.clone(),
             group.target.as_deref().unwrap_or("None").to_owned(),
             format!("{} of {}", group.current, group.machines),
@@ -84,6 +85,7 @@ fn group_rows(groups: &[UpdateGroupView], may_manage: bool) -> Vec<Row> {
         link: may_manage.then(|| settings_link(group)),
         is_alarm: group.is(RolloutState::Failed) || group.is(RolloutState::Blocked),
         acts: if may_manage { acts(group) } else { Vec::new() },
+        ..Row::default()
     };
     let mut rows: Vec<Row> = groups.iter().map(row).collect();
     if may_manage && groups.iter().filter(|group| group.target.is_some()).count() > 1 {
@@ -95,7 +97,7 @@ fn group_rows(groups: &[UpdateGroupView], may_manage: bool) -> Vec<Row> {
             acts.push(button("resume-update", "", "Resume all"));
         }
         acts.push(button("stop-update", "", "Turn all off"));
-        let cells = ["All groups", "", "", "", "", ""].map(str::to_owned).into();
+        let cells = cells!["All groups", "", "", "", "", ""];
         rows.push(Row { cells, acts, ..Row::default() });
     }
     rows
@@ -135,7 +137,7 @@ fn button(action: &'static str, subject: &str, label: &'static str) -> Act {
 
 fn machines(status: &UpdateStatus, filter: &Filter) -> Table {
     let row = |machine: &MachineVersion| Row {
-        cells: vec![
+        cells: cells![
             machine.label(),
             machine.group.clone(),
             machine.version.as_deref().unwrap_or("Unknown").to_owned(),
@@ -157,16 +159,18 @@ fn machines(status: &UpdateStatus, filter: &Filter) -> Table {
         links,
         columns: &["Machine", "Group", "Version", "Status"],
         rows: status.machines.iter().map(row).collect(),
+        source: listing::Source::Fixed,
+        ..Table::default()
     }
 }
 
 fn releases(status: &UpdateStatus, may_manage: bool) -> Table {
     let row = |release: &ReleaseView| Row {
-        cells: vec![release.version.clone(), sentence(release.error.as_deref().unwrap_or("signature verified"))],
+        cells: cells![release.version.clone(), sentence(release.error.as_deref().unwrap_or("signature verified"))],
         link: (may_manage && release.error.is_none())
             .then(|| link("/console/task", &[("task", "update"), ("version", &release.version)])),
         is_alarm: release.error.is_some(),
-        acts: Vec::new(),
+        ..Row::default()
     };
     Table {
         title: "Releases".to_owned(),
@@ -177,5 +181,6 @@ fn releases(status: &UpdateStatus, may_manage: bool) -> Table {
         links: Vec::new(),
         columns: &["Version", "Status"],
         rows: status.releases.iter().map(row).collect(),
+        ..Table::default()
     }
 }

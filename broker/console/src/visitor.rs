@@ -27,6 +27,7 @@ use serde::de::IgnoredAny;
 use super::frame::{show, stopped};
 use super::input::{Form, Query};
 use super::lead;
+use super::listing::View;
 
 pub(super) const SIGNED_OUT: &str = "You are signed out. Sign in from another tab, then submit this form again";
 /// Forms that are shown again to somebody who has been signed out, so that nothing typed is lost.
@@ -45,6 +46,8 @@ pub(super) struct Visitor {
     pub scope: Option<Scope>,
     /// No role lets the visitor read beyond `scope`.
     pub is_only_lead: bool,
+    /// The search, filters, order and page in the URL.
+    pub view: View,
     actor: Option<Actor>,
 }
 
@@ -103,7 +106,7 @@ impl FromRequestParts<Arc<Context>> for Visitor {
         if is_only_lead && let Some(response) = lead::instead_of(&parts.uri) {
             return Err(response);
         }
-        Ok(Self { ask, name, is_person, has_role, scope, is_only_lead, actor })
+        Ok(Self { ask, name, is_person, has_role, scope, is_only_lead, view: View::of(parts), actor })
     }
 }
 

@@ -13,6 +13,7 @@ pub mod openapi;
 mod overload;
 mod server;
 mod sign_in;
+pub mod sorting;
 #[doc(hidden)]
 pub mod testing;
 

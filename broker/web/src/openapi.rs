@@ -32,12 +32,14 @@ pub fn document() -> OpenApi {
         .schema_from::<StreamEnd>()
         .schema_from::<Resume>();
     for mut described in api::routes() {
+        described.schemas.iter_mut().for_each(|(name, schema)| name_variants(name, schema));
         components = components.schemas_from_iter(described.schemas);
         if let Some(mode) = described.route.read {
             described.paths.paths.values_mut().filter_map(|item| item.get.as_mut()).for_each(|get| reads(get, mode));
         }
         for item in described.paths.paths.values_mut() {
             [&mut item.get, &mut item.put, &mut item.post, &mut item.delete].into_iter().flatten().for_each(responses);
+            [&mut item.put, &mut item.post, &mut item.delete].into_iter().flatten().for_each(changes);
         }
         paths.merge(described.paths);
     }
@@ -70,6 +72,41 @@ pub fn event_schemas() -> Vec<(String, RefOr<Schema>)> {
     }
     all.push(("Event".to_owned(), Schema::OneOf(any.build()).into()));
     all
+}
+
+/// Gives titles to the variants of an enum, from which generators name their classes: `ZoneObject`, not `ObjectType1`.
+fn name_variants(name: &str, schema: &mut RefOr<Schema>) {
+    let RefOr::T(Schema::OneOf(any)) = schema else { return };
+    for variant in &mut any.items {
+        if let RefOr::T(Schema::Object(variant)) = variant
+            && let [tag] = &variant.required[..]
+            && tag.starts_with(char::is_uppercase)
+        {
+            variant.title.get_or_insert(format!("{tag}{name}"));
+        }
+    }
+}
+
+/// Adds the headers that changes accept.
+fn changes(operation: &mut Operation) {
+    let parameter = |name: &str, description: &str, example: &str| {
+        let schema = ObjectBuilder::new().schema_type(Type::String).examples([example]);
+        let parameter = ParameterBuilder::new().name(name).parameter_in(ParameterIn::Header).required(Required::False);
+        RefOr::from(parameter.description(Some(description)).schema(Some(schema)).build())
+    };
+    operation.parameters.get_or_insert_default().extend([
+        parameter(
+            "Idempotency-Key",
+            "if the request changes the cluster's state: 1 to 255 ASCII characters that make it safe to retry",
+            "5f2b7c1e-onboard-ann",
+        ),
+        parameter(
+            "Prefer",
+            "if the request changes the cluster's state: `enforced` waits until every broker enforces the change, \
+             for at most `wait` seconds",
+            "enforced, wait=30",
+        ),
+    ]);
 }
 
 /// Completes the responses: each needs a description, errors have their own media type, and an operation may return

@@ -89,10 +89,15 @@ pub(crate) async fn whoami(args: Args, global: &Global) -> anyhow::Result<ExitCo
     }
     admin.iter().try_for_each(output::details)?;
     if let Some(status) = client {
-        output::line(output::clean(&format!(
-            "client   {}",
-            status.login.map_or(status.id, |login| login.to_string())
-        )))?;
+        let who = match status.login {
+            // The sign-in that it remembers no longer counts.
+            _ if status.is_expelled || status.must_enrol => {
+                format!("{}: this device is no longer accepted; see `selvedge client status`", status.id)
+            }
+            Some(login) => login.to_string(),
+            None => status.id,
+        };
+        output::line(output::clean(&format!("client   {who}")))?;
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -78,6 +78,8 @@ pub fn expand(mut words: Vec<OsString>) -> Vec<OsString> {
         "up" | "down" | "ping" | "nc" | "connect" => words.insert(1, "client".into()),
         "--json" => words[1..].rotate_left(1),
         "doctor" => words.insert(1, "cluster".into()),
+        "bugreport" => drop(words.splice(1..2, ["client".into(), "diag".into()])),
+        "logs" => drop(words.splice(1..2, ["audit".into(), "tail".into()])),
         "help" if runbook::is_topic(word(2)) => words[1] = "runbook".into(),
         _ => {}
     }

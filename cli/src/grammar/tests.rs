@@ -80,6 +80,8 @@ fn other_spellings_mean_the_same() {
         ("request deny 1-1", "request refuse 1-1"),
         ("cluster finalise", "cluster raise-version"),
         ("client down", "down"),
+        ("audit tail --follow", "logs -f"),
+        ("client diag", "bugreport"),
         ("explain --user ann wiki", "explain ann wiki"),
         ("group add-member sales ann", "group add sales ann"),
         ("group remove-member sales ann", "group remove sales ann"),

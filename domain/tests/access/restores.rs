@@ -116,6 +116,16 @@ fn unnamed(lost: &State, indexed: &IndexedState<'_>, restored: &State, beyond: &
             continue;
         }
         for principal in principals {
+            // A sign-in that was not asked for a claim is denied in doubt, but its user could have signed in again.
+            let lacks_claim = lost.logins_of(principal.id()).iter().any(|login| !login.unasked.is_empty());
+            let reads_claims = |name: &String| {
+                lost.find::<Policy>(IndexKey::name(name)).is_some_and(|it| it.template.contains("getTag"))
+            };
+            let is_by_claims =
+                cause.permits.is_empty() && !cause.denies.is_empty() && cause.denies.iter().all(reads_claims);
+            if lacks_claim && !cause.status && is_by_claims {
+                continue;
+            }
             let users = [lost, restored].into_iter().filter_map(|it| it.by_id::<User>(principal.id()));
             let mut names = users.map(|it| format!("`{}`", it.user_name)).chain([format!("({})", principal.id())]);
             if !names.any(|name| is_listed(&name)) {

@@ -14,7 +14,7 @@ run(async ({ page, origin, args: [token, id], menu, go, check, newPage }) => {
   await go('link', 'Invite');
   await go('button', 'Invite 1 user');
   const [invitation] = (await page.locator('main').innerText()).match(/https:\S+svi_[\w-]+/);
-  await menu('Users');
+  await menu('Groups');
   await go('link', 'staff');
   await check('directory-members');
   await go('link', 'Invite members');

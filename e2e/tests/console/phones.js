@@ -34,6 +34,7 @@ run(async ({ page, open, menu, go, field, check, outside }) => {
   await check('phones-device');
 
   await open('/phones');
+  await page.getByLabel(/^Actions for/).click();
   await page.getByText('Turn off …').click();
   await go('button', 'Turn off');
   assert.equal(await heading(), 'Phone access is off');

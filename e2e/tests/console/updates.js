@@ -14,6 +14,7 @@ run(async ({ page, menu, go, field, check }) => {
   await check('updates-off');
   await go('link', 'Not up to date');
   assert.equal(await row('dc-1').count(), 0);
+  await go('link', 'All machines');
   await page.getByRole('search', { name: 'This page' }).getByRole('searchbox').fill('DC-1');
   await Promise.all([page.waitForNavigation(), page.keyboard.press('Enter')]);
   assert.deepEqual([await row('dc-1').count(), await row('spare').count()], [1, 0]);

@@ -242,16 +242,28 @@ async function secret(page) {
 async function lists(page) {
   await open(page, '/connectors');
   const table = page.locator('table').first();
-  const names = () => table.locator('tbody tr:visible td:first-child').allInnerTexts();
+  const names = () => table.locator('tbody td.first').allInnerTexts();
   const descending = (await names()).sort().reverse();
-  await table.getByRole('button', { name: 'Connector' }).press('Enter');
-  await page.keyboard.press('Enter');
-  await table.getByLabel('Filter').fill('Frankfurt');
+  const enter = (element) => Promise.all([page.waitForNavigation(), element.press('Enter')]);
+  await enter(table.getByRole('link', { name: 'Connector', exact: true }));
+  await enter(table.getByRole('link', { name: /^Connector ↑/ }));
+  await page.getByLabel('Name', { exact: true }).fill('Frankfurt');
+  await enter(page.getByLabel('Name', { exact: true }));
+  await table.getByRole('checkbox').last().press('Space');
   // The next version of the page removes this.
   await page.locator('h1').evaluate((heading) => heading.classList.add('old'));
   await page.evaluate(() => document.dispatchEvent(new Event('visibilitychange')));
   await page.locator('h1.old').waitFor({ state: 'detached' });
   assert.deepEqual(await names(), descending.filter((name) => name.includes('frankfurt')));
+  assert.ok(await table.getByRole('checkbox').last().isChecked());
+
+  await open(page, '/people');
+  for (const name of ['remote', 'temp']) await page.getByLabel(`Select ${name}@demo.test`).check();
+  await page.getByLabel('Action for the selected rows').selectOption('Disable');
+  await check(page, 'users-selected');
+  await enter(page.getByRole('button', { name: 'Review' }));
+  await page.getByText('2 users lose chat').waitFor();
+  await check(page, 'users-review');
 }
 
 /** Charts label the demo's made-up week, and reviews know nothing of it. */
@@ -264,6 +276,12 @@ async function history(page) {
   await check(page, 'access-review-application');
   await open(page, '/access-review?user=temp@demo.test');
   await check(page, 'access-review-leaver');
+  const today = new Date().toISOString().slice(0, 10);
+  await open(page, `/access-review?application=crm&since=${today}&until=${today}`);
+  await page.getByText('leaver@demo.test').first().waitFor();
+  await check(page, 'access-review-period');
+  assert.match(await open(page, `/why?user=remote@demo.test&to=chat&at=${new Date(Date.now() - 20_000).toISOString()}`), /reach chat/);
+  await check(page, 'why-at');
 }
 
 /** Drains the broker of a session, whose page then draws both paths. */
@@ -272,7 +290,7 @@ async function moves(page) {
   // The demo's sessions last two minutes, so this one must be in its first.
   const newest = page.locator('tbody tr', { hasText: 'chat', has: page.getByText(/^\d+ s$/) }).first();
   await newest.waitFor({ timeout: 120_000 });
-  const broker = await newest.locator('td').nth(2).innerText();
+  const broker = await newest.locator('td[data-label="Broker"]').innerText();
   await newest.getByRole('link').click();
   await page.getByRole('link', { name: 'Path and timeline' }).click();
   await page.getByText(`Opened through`).waitFor();

@@ -57,3 +57,18 @@ fn a_group_that_an_invitation_created_is_exported_and_rolled_back_but_not_pruned
     assert!(undone.contains("1 user loses shop"), "{undone}");
     assert_eq!(deployment.ok(&["get", "-o", "yaml"]), export);
 }
+
+#[test]
+fn commands_take_several_names_and_name_those_that_fail() {
+    use_own_loopback();
+    let Shop { deployment, .. } = Shop::prepare(1);
+    deployment.ok(&["group", "create", "temps"]);
+    deployment.ok(&["group", "add-member", "temps", "ann@test.example", "bob@test.example"]);
+    assert!(deployment.says("app allow shop temps").contains("1 user gains shop (policy `shop-temps`)"));
+    let output = deployment.run(&["user", "disable", "ann@test.example", "nobody", "bob@test.example"]);
+    assert!(output.status.code() == Some(2) && said(&output).contains("1 of 3 failed: `nobody`"), "{}", said(&output));
+    assert_eq!(
+        deployment.json(&["user", "list", "--status", "blocked", "--json"])["users"].as_array().unwrap().len(),
+        2
+    );
+}

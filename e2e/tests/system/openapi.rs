@@ -29,6 +29,20 @@ assert isinstance(problem, Problem) and problem.code == "version_mismatch", prob
 "#;
 
 #[test]
+fn the_first_requests_in_the_manual_work() {
+    let page = include_str!("../../../docs/reference/api.md");
+    let script = page.split("```sh\n").nth(1).and_then(|rest| rest.split("```").next()).unwrap();
+    let deployment = Deployment::start(binary(), 1);
+    let token = deployment.json(&["token", "create", "manual", "--role", "admin", "--json"]);
+    std::fs::write(deployment.path(".curlrc"), "insecure\n").unwrap();
+    let mut shell = Command::new("sh");
+    shell.args(["-ec", script]).env("CURL_HOME", deployment.path("")).env("TOKEN", token["token"].as_str().unwrap());
+    let output = shell.env("URL", format!("https://{}", deployment.brokers[0].web)).output().unwrap();
+    let is_disabled = said(&output).contains(r#""disabled":true,"held":false,"groups":["contractors"]"#);
+    assert!(output.status.success() && is_disabled, "{}", said(&output));
+}
+
+#[test]
 #[ignore = "interop"]
 fn a_generated_client_reads_changes_and_understands_errors() {
     let python = tool("openapi-client");
@@ -53,6 +67,7 @@ fn a_generated_client_reads_changes_and_understands_errors() {
     let lines = said.matches("Unsupported content_type application/x-ndjson").count();
     assert_eq!(said.matches("WARNING").count(), lines, "{said}");
     let script = client.join("script.py");
+    assert!(output.join("models/zone_object.py").exists() && !output.join("models/object_type_1.py").exists());
     std::fs::write(&script, SCRIPT).expect("the file is written");
     run(&[text(&script), &format!("https://{}", deployment.brokers[0].web), token]);
 }

@@ -55,12 +55,21 @@ pub struct ManagedView {
     pub by: String,
 }
 
+/// A page of applications.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ApplicationList {
+    /// Applications, oldest first. In files and in `POST /api/v1/apply`, their kind is `Segment`.
+    pub applications: Vec<selvedge_domain::spec::Segment>,
+    /// Pass it as `after` to get the next page; null on the last page.
+    pub next: Option<String>,
+}
+
 /// Changes to the configuration, made in one transaction: all or none.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ApplyRequest {
-    /// Objects to create or replace.
-    #[serde(default)]
+    /// Objects to create or replace. The form of files, `{"kind": "Zone", "name": "internal"}`, is accepted too.
+    #[serde(default, deserialize_with = "crate::object_forms::either")]
     pub objects: Vec<ConfigObject>,
     /// Objects to delete.
     #[serde(default)]

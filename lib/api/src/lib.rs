@@ -33,6 +33,7 @@ pub mod flows;
 pub mod health;
 pub mod invitations;
 pub mod machines;
+mod object_forms;
 pub mod past;
 pub mod people;
 pub mod phones;

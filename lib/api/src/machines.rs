@@ -82,6 +82,12 @@ impl DeviceView {
 pub struct DeviceList {
     /// Devices.
     pub devices: Vec<DeviceView>,
+    /// Pass it as `after` to get the next page; missing on the last page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
+    /// With `sort`: the number of matches on all pages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub total: Option<usize>,
 }
 
 list!(DeviceList, devices, DeviceView);

@@ -61,6 +61,12 @@ pub struct UserView {
     /// End dates of memberships, by the name of the group: cluster time in milliseconds.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub membership_ends: BTreeMap<String, u64>,
+    /// Administrator roles, such as `owner`, `admin` or `lead`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub roles: Vec<String>,
+    /// When one of the user's devices was last connected, or a current sign-in began: cluster time in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_seen_ms: Option<u64>,
 }
 
 impl UserView {
@@ -93,7 +99,10 @@ impl UserView {
 /// A page of users.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct UserList {
-    /// Users, ordered by ID.
+    /// With `sort`: the number of matches on all pages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub total: Option<usize>,
+    /// Users, ordered by ID unless `sort` is given.
     pub users: Vec<UserView>,
     /// True if there are more.
     pub more: bool,
@@ -135,6 +144,9 @@ pub struct GroupView {
 /// A page of groups.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct GroupList {
+    /// With `sort`: the number of matches on all pages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub total: Option<usize>,
     /// Groups, ordered by ID.
     pub groups: Vec<GroupView>,
     /// True if there are more.
@@ -247,6 +259,44 @@ pub struct Invited {
     #[allow(missing_docs, reason = "flattened, so it has no description of its own")]
     #[serde(flatten)]
     pub changed: ChangedInfo,
+}
+
+/// The same change to several users.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct UsersChange {
+    /// IDs of the users; at most 200.
+    pub users: Vec<String>,
+    /// What happens to each.
+    pub action: UserAction,
+    /// For `add_to_group` and `remove_from_group`: the name of an existing group.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub group: String,
+}
+
+/// What can be done to several users.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum UserAction {
+    /// As `POST /api/v1/disable`.
+    Disable,
+    /// As `POST /api/v1/enable`.
+    Enable,
+    /// As `POST /api/v1/users/delete`.
+    Delete,
+    /// As `add` of `POST /api/v1/users/groups`.
+    AddToGroup,
+    /// As `remove` of `POST /api/v1/users/groups`.
+    RemoveFromGroup,
+}
+
+/// What a change to several users would do.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct UsersPreview {
+    /// Who would gain and who would lose access.
+    pub access: crate::effects::AccessEffects,
+    /// Why the change would be refused for a user, by the user's ID.
+    pub refused: BTreeMap<String, String>,
 }
 
 /// A change of a user's groups.

@@ -16,6 +16,24 @@ pub struct UserFilter {
     pub group: Option<String>,
     /// Only users who have not accepted their invitation.
     pub pending: bool,
+    /// Only users with this status.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub status: Option<UserStatus>,
+    /// Only administrators with this role, or with `any`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub role: Option<String>,
+}
+
+/// Whether a user can have access.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum UserStatus {
+    /// Neither pending nor blocked.
+    Active,
+    /// The user has not accepted their invitation.
+    Pending,
+    /// Disabled, expired or quarantined.
+    Blocked,
 }
 
 /// Exported users.

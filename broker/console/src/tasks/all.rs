@@ -190,7 +190,7 @@ pub(super) static ALL: [Task; 21] = [
             "",
             &[
                 required("user", "User", Name(Users), ""),
-                optional("add", "Add to", Names(Groups), "One group per box. Missing groups are created"),
+                optional("add", "Add to", Names(Groups), "One group per box"),
                 optional("remove", "Remove from", Names(Groups), ""),
             ],
         )],

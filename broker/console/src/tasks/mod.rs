@@ -141,7 +141,19 @@ impl Request {
                 self.invitation(&reset.user, self.post("users/reset", &reset).await?)
             }
             "groups" => {
-                let Regrouped { notes, .. } = self.post("users/groups", &self.parse::<UserGroups>()?).await?;
+                let change: UserGroups = self.parse()?;
+                // The admin API would create it.
+                let state = self.visitor.ask.context.cluster.state();
+                let is_unknown = |name: &&String| {
+                    state.editable_group_ids(name.trim()).is_empty() && state.group_named(name.trim()).is_err()
+                };
+                if let Some(name) =
+                    change.add.iter().find(is_unknown).filter(|_| self.visitor.may(self.task.permission))
+                {
+                    let why = format!("Group {name} not found: pick one of the suggestions, or create it under Groups");
+                    return Err(Mistake::at("add", &why));
+                }
+                let Regrouped { notes, .. } = self.post("users/groups", &change).await?;
                 ShownOnce { notes, ..ShownOnce::new(self.frame("Groups updated"), Vec::new()) }
             }
             "mode" => return self.change("agents/mode", &self.parse::<NewMode>()?).await,

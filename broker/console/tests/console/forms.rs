@@ -170,5 +170,5 @@ async fn an_enforcement_waits_for_its_confirmation() {
     browser.post("task", "task=mode&subject=site/dc&mode=enforce").await;
     assert!(browser.see("agents").await.contains("site/dc needs confirmation"));
     browser.act("agents", "confirm-mode").await;
-    assert!(browser.see("agents").await.contains("<td>Enforce</td>"));
+    assert!(browser.see("agents").await.contains(">Enforce</td>"));
 }

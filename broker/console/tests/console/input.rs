@@ -58,7 +58,7 @@ async fn searches_accept_urls_and_ports() {
         let found = see(&server, &link("/console/find", &[("q", target)]), &cookie).await;
         assert_eq!(found.headers[header::LOCATION], "/console/applications?name=crm");
         for (path, field, expected) in [
-            ("/console/applications", "find", "id=\"a-crm\""),
+            ("/console/applications", "find", "id=\"row-crm\""),
             ("/console/audit", "application", "--app crm.internal</code>"),
             ("/console/access-review", "application", "Download CSV"),
         ] {

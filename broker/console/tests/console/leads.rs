@@ -145,3 +145,17 @@ async fn a_lead_who_is_also_an_auditor_reads_everything_and_edits_only_their_own
     let own = see(&server, "/console/edit?kind=Segment&existing=ledger", LEAD).await.text;
     assert!(own.contains(r#"type="hidden" name="regions" value="eu""#) && !own.contains("Allowed regions"), "{own}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leads_bulk_action_stays_within_their_scope() {
+    let server = delegated().await;
+    let bulk = async |action, rows: &[(&str, &str)]| {
+        post(&server, "/console/bulk", &super::lists::bulk_form(action, rows, &[("confirmed", "yes")])).await
+    };
+    let own = bulk("application-disable", &[("ledger", "ledger")]).await;
+    assert!(own.text.contains("Application ledger disabled"), "{}", own.text);
+    for action in ["application-disable", "application-delete", "user-disable", "group-delete", "token-revoke"] {
+        let got = bulk(action, &[("ledger", "ledger"), ("crm", "crm")]).await;
+        assert_eq!(got.status, StatusCode::FORBIDDEN, "{action}: {}", got.text);
+    }
+}

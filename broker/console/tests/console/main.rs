@@ -4,6 +4,7 @@ mod audit_log;
 mod forms;
 mod input;
 mod leads;
+mod lists;
 mod reviews;
 
 use axum::http::{StatusCode, header};

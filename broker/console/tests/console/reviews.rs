@@ -153,6 +153,8 @@ async fn a_lead_group_is_in_the_review_and_not_offered_to_a_colleague() {
     let task = async |form: &str| send(&server, "POST", "/console/task", &cookie, form, "same-origin").await.text;
     task("task=invite&user_name=lee&groups=staff").await;
     assert!(task("task=rename&user=lee&user_name=lea").await.contains("User renamed"));
+    let group = json!({ "objects": [{ "Group": { "name": "leads" } }] });
+    server.call("POST", "/api/v1/apply", OWNER, group).await.expect(200);
     assert!(task("task=groups&user=lea&add=leads").await.contains("Groups updated"));
     let all = json!([
         { "Region": { "name": "eu", "latitude": 50.0, "longitude": 8.0 } },

@@ -101,6 +101,7 @@ async fn every_route_requires_its_credential() {
                 match (token.is_empty(), is_permitted) {
                     (true, _) => assert_eq!(status, 401, "{whole}"),
                     (_, false) => assert_eq!(status, 403, "{whole}"),
+                    _ if path == "/api/v1/users/none" => assert!(got.text.contains("user `none` not found"), "{whole}"),
                     _ => assert!(![401, 403, 404, 405, 500].contains(&status), "{whole}"),
                 }
                 asked += 1;

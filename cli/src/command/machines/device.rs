@@ -8,7 +8,7 @@ use selvedge_api::posture::PostureView;
 
 use super::{machine, revoke};
 use crate::args::Global;
-use crate::command::people::identity::{Which, set};
+use crate::command::people::identity::{Several, each, set};
 use crate::command::people::keys::{self, Kind};
 use crate::lookup::{self, Show};
 use crate::output;
@@ -21,20 +21,30 @@ pub enum Command {
         /// Only devices of this user
         #[arg(long)]
         user: Option<String>,
+        /// Only devices that were not seen for this many days
+        #[arg(long, value_name = "DAYS")]
+        unseen_days: Option<u32>,
     },
     /// Show a device
     Show(Show),
     #[command(flatten)]
     Code(keys::Code),
     /// Revoke a device and remove it from the list; its user can still sign in and enrol it again
-    #[command(mut_arg("force", |arg| arg.hide(true)))]
-    Delete(machine::Delete),
+    #[command(arg = output::json_flag())]
+    Delete {
+        /// Names or IDs. A failure does not stop the others, and makes the command exit with 2
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
+        /// Has no effect: a device is always revoked first
+        #[arg(long, hide = true)]
+        force: bool,
+    },
     /// Disable a device until it is enabled again, and close its sessions
-    Disable(Which),
+    Disable(Several),
     /// Enable a device that was disabled
-    Enable(Which),
+    Enable(Several),
     /// Permanently revoke a lost or stolen device, and close its sessions
-    Revoke(Which),
+    Revoke(Several),
     /// Show a device's posture, and which posture checks it passes
     Posture(Show),
     /// Import device posture from the CSV or JSON export of an MDM or EDR system
@@ -43,22 +53,24 @@ pub enum Command {
 
 pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
-        Command::List { user } => list(user, global).await,
+        Command::List { user, unseen_days } => list(user, unseen_days, global).await,
         Command::Show(show) => show.run::<DeviceView>(global).await,
         Command::Code(command) => keys::code(command, global).await,
-        Command::Delete(args) => {
-            machine::delete::<DeviceView>(Kind::Device, machine::Delete { force: true, ..args }, global).await
+        Command::Delete { names, force: _ } => {
+            let args = |name| machine::Delete { name, force: true };
+            each(names, async |name| machine::delete::<DeviceView>(Kind::Device, args(name), global).await).await
         }
-        Command::Disable(which) => set("device", "disable", which, global).await,
-        Command::Enable(which) => set("device", "enable", which, global).await,
-        Command::Revoke(which) => revoke::run(Kind::Device, which, global).await,
+        Command::Disable(devices) => devices.each(async |which| set("device", "disable", which, global).await).await,
+        Command::Enable(devices) => devices.each(async |which| set("device", "enable", which, global).await).await,
+        Command::Revoke(devices) => devices.each(async |which| revoke::run(Kind::Device, which, global).await).await,
         Command::Posture(Show { name }) => posture(&name, global).await,
         Command::Report(report) => super::report::run(report, global).await,
     }
 }
 
-async fn list(user: Option<String>, global: &Global) -> anyhow::Result<ExitCode> {
-    let query = Vec::from_iter(user.map(|user| ("user", user)));
+async fn list(user: Option<String>, unseen_days: Option<u32>, global: &Global) -> anyhow::Result<ExitCode> {
+    let mut query = Vec::from_iter(user.map(|user| ("user", user)));
+    query.extend(unseen_days.map(|days| ("unseen_days", days.to_string())));
     let answer: Verbatim<DeviceList> = crate::command::client(global)?.read("/api/v1/devices", &query).await?;
     let row = |it: &DeviceView| {
         let last_seen = it.last_seen_ms.map(|ms| output::moment(ms / 1_000 * 1_000));

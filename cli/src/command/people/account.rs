@@ -9,7 +9,7 @@ use selvedge_api::invitations::{UserResend, is_list};
 use selvedge_api::people::{Invited, NewUser, Regrouped, UserGroups, UserRename, UserReset, WhichLocalUser};
 use serde::Serialize;
 
-use super::identity::Which;
+use super::identity::{Several, Which};
 use super::invitations::{self, Delivery};
 use crate::api::Wait;
 use crate::args::Global;
@@ -76,7 +76,7 @@ pub enum Command {
     /// Unlock a local user after too many failed sign-ins
     Unlock(Which),
     /// Delete a local user; closes their sessions
-    Delete(Which),
+    Delete(Several),
 }
 
 #[derive(Debug, clap::Args)]
@@ -146,8 +146,11 @@ pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<Exi
         Command::Unlock(which) => {
             change("unlock", WhichLocalUser { user: which.name.clone() }, "unlocked", which, global).await
         }
-        Command::Delete(which) => {
-            change("delete", WhichLocalUser { user: which.name.clone() }, "deleted", which, global).await
+        Command::Delete(users) => {
+            let delete = async |which: Which| {
+                change("delete", WhichLocalUser { user: which.name.clone() }, "deleted", which, global).await
+            };
+            users.each(delete).await
         }
     }
 }

@@ -10,7 +10,7 @@ use selvedge_domain::name::is_invisible;
 use selvedge_domain::spec::{Group, Kind, Object};
 
 use super::account;
-use super::identity::{Filter, Which, say_if_more};
+use super::identity::{Filter, Several, say_if_more};
 use crate::api::{Client, Wait};
 use crate::args::Global;
 use crate::command::policy::{lifecycle, object};
@@ -61,12 +61,12 @@ pub enum Command {
 }
 
 #[derive(Debug, clap::Args)]
-#[command(mut_arg("name", |arg| arg.value_name("USER")))]
+#[command(mut_arg("names", |arg| arg.value_name("USER")))]
 pub struct Member {
     /// Name or ID of the group
     group: String,
     #[command(flatten)]
-    user: Which,
+    user: Several,
 }
 
 /// Roles that a group can have.
@@ -110,11 +110,14 @@ pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<Exi
         }
         Command::AddMember(Member { group, user }) => {
             let add = vec![local_name(&client, &group).await?];
-            account::run(account::Command::Groups { add, like: None, remove: Vec::new(), which: user }, global).await
+            let command = |which| account::Command::Groups { add: add.clone(), like: None, remove: Vec::new(), which };
+            user.each(async |which| account::run(command(which), global).await).await
         }
         Command::RemoveMember(Member { group, user }) => {
             let remove = vec![local_name(&client, &group).await?];
-            account::run(account::Command::Groups { add: Vec::new(), like: None, remove, which: user }, global).await
+            let command =
+                |which| account::Command::Groups { add: Vec::new(), like: None, remove: remove.clone(), which };
+            user.each(async |which| account::run(command(which), global).await).await
         }
         Command::Role { group, role } => {
             let role = match role {

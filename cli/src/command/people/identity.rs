@@ -29,6 +29,49 @@ pub struct Which {
     pub(crate) wait: Wait,
 }
 
+/// The users or devices to change.
+#[derive(Debug, clap::Args)]
+#[command(arg = output::json_flag())]
+pub struct Several {
+    /// Names or IDs. A failure does not stop the others, and makes the command exit with 2
+    #[arg(required = true, value_name = "NAME")]
+    names: Vec<String>,
+    /// Wait until the change is `committed` by a majority or `enforced` by every broker (exits with 1 on timeout)
+    #[arg(long, value_enum, default_value_t, hide_possible_values = true)]
+    wait: Wait,
+}
+
+impl Several {
+    pub(crate) async fn each(self, run: impl AsyncFn(Which) -> anyhow::Result<ExitCode>) -> anyhow::Result<ExitCode> {
+        let wait = self.wait;
+        each(self.names, async |name| run(Which { name, wait }).await).await
+    }
+}
+
+/// Runs a command for each name, and names those for which it fails.
+pub(crate) async fn each(
+    mut names: Vec<String>,
+    run: impl AsyncFn(String) -> anyhow::Result<ExitCode>,
+) -> anyhow::Result<ExitCode> {
+    if names.len() == 1 {
+        return run(names.remove(0)).await;
+    }
+    anyhow::ensure!(!output::is_json(), "`--json` prints one result: give one name, or leave the option out");
+    let (mut code, mut failed) = (ExitCode::SUCCESS, Vec::new());
+    for name in &names {
+        match run(name.clone()).await {
+            Ok(own) if own != ExitCode::SUCCESS => code = own,
+            Ok(_) => {}
+            Err(error) => {
+                crate::command::warn(format_args!("error: `{name}`: {error:#}"));
+                failed.push(format!("`{name}`"));
+            }
+        }
+    }
+    anyhow::ensure!(failed.is_empty(), "{} of {} failed: {}", failed.len(), names.len(), failed.join(", "));
+    Ok(code)
+}
+
 /// Disables or enables a user or a device.
 pub(crate) async fn set(kind: &str, action: &str, which: Which, global: &Global) -> anyhow::Result<ExitCode> {
     let body = people::Which { subject: format!("{kind}/{}", which.name) };

@@ -35,7 +35,8 @@ pub(crate) async fn login(args: Login, global: &Global) -> anyhow::Result<ExitCo
         Some(text) => Server::parse(&text, args.pin)?,
         None => stored
             .server(global.context.as_deref())?
-            .context("no cluster selected: run `selvedge login https://HOST`")?,
+            .context("no cluster selected: to reach applications from this machine, run `selvedge client login`; to administer a \
+             cluster, run `selvedge login https://HOST`")?,
     };
     let machine = selvedge_client::command::host_name()?;
     let options = Options {

@@ -6,9 +6,9 @@ use reqwest::Method;
 use selvedge_api::Verbatim;
 use selvedge_api::access::{LoginList, LoginsOf, MadeView};
 use selvedge_api::people::{UserList, UserView};
-use selvedge_api::user_export::{UserExport, UserFilter};
+use selvedge_api::user_export::{UserExport, UserFilter, UserStatus};
 
-use super::identity::{Filter, Which, say_if_more, set};
+use super::identity::{Filter, Several, Which, say_if_more, set};
 use crate::args::Global;
 use crate::lookup::{self, Show};
 use crate::{NO, output};
@@ -29,14 +29,14 @@ pub enum Command {
     EndDates(super::end_date::Command),
     /// Disable a user and close their sessions, even if their directory lists them as active
     #[command(aliases = ["suspend", "lock"])]
-    Disable(Which),
+    Disable(Several),
     /// Enable a user who was disabled with `user disable`
-    Enable(Which),
+    Enable(Several),
     /// List where a user is signed in, with their portal tokens, codes and invitations
     Logins(Show),
     /// Sign a user out everywhere: ends everything that `user logins` lists, and closes their sessions
     #[command(alias = "logout")]
-    SignOut(Which),
+    SignOut(Several),
 }
 
 #[derive(Debug, clap::Args)]
@@ -49,6 +49,12 @@ pub struct Selection {
     /// Only users who have not accepted their invitation
     #[arg(long, alias = "invited")]
     pending: bool,
+    /// Only users who are `active`, `pending`, or `blocked` (disabled, expired or quarantined)
+    #[arg(long, value_parser = ["active", "pending", "blocked"], hide_possible_values = true)]
+    status: Option<String>,
+    /// Only administrators with this role, or with `any`
+    #[arg(long)]
+    role: Option<String>,
 }
 
 pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
@@ -68,23 +74,26 @@ pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<Exi
         }
         Command::EndDates(command) => super::end_date::run(command, global).await,
         Command::Local(command) => super::account::run(command, global).await,
-        Command::Disable(which) => set("user", "disable", which, global).await,
-        Command::Enable(which) => set("user", "enable", which, global).await,
+        Command::Disable(users) => users.each(async |which| set("user", "disable", which, global).await).await,
+        Command::Enable(users) => users.each(async |which| set("user", "enable", which, global).await).await,
         Command::Logins(Show { name }) => logins(name, global).await,
-        Command::SignOut(Which { name, wait }) => {
-            let body = LoginsOf { user: name };
-            let answer =
-                crate::command::client(global)?.change(Method::POST, "/api/v1/users/sign-out", &body, wait).await?;
-            crate::command::changed(&answer, "signed out")
-        }
+        Command::SignOut(users) => users.each(async |which| sign_out(which, global).await).await,
     }
 }
 
+async fn sign_out(Which { name, wait }: Which, global: &Global) -> anyhow::Result<ExitCode> {
+    let body = LoginsOf { user: name };
+    let answer = crate::command::client(global)?.change(Method::POST, "/api/v1/users/sign-out", &body, wait).await?;
+    crate::command::changed(&answer, "signed out")
+}
+
 async fn list(selection: Selection, global: &Global) -> anyhow::Result<ExitCode> {
-    let Selection { filter: Filter { name }, group, pending } = selection;
+    let Selection { filter: Filter { name }, group, pending, status, role } = selection;
     let client = crate::command::client(global)?;
     let mut query = vec![("name", name)];
     query.extend(pending.then(|| ("pending", "true".to_owned())));
+    query.extend(status.map(|status| ("status", status)));
+    query.extend(role.map(|role| ("role", role)));
     if let Some(group) = group {
         query.push(("group", lookup::group(&client, &group).await?.id.clone()));
     }
@@ -123,9 +132,11 @@ async fn list(selection: Selection, global: &Global) -> anyhow::Result<ExitCode>
     say_if_more(answer.more && !output::is_json())
 }
 
-async fn export(Selection { filter, group, pending }: Selection, global: &Global) -> anyhow::Result<ExitCode> {
+async fn export(selection: Selection, global: &Global) -> anyhow::Result<ExitCode> {
+    let Selection { filter, group, pending, status, role } = selection;
+    let status = status.map(|it| serde_json::from_value::<UserStatus>(it.into())).transpose()?;
     let client = crate::command::client(global)?;
-    let mut body = UserFilter { find: filter.name, group: None, pending };
+    let mut body = UserFilter { find: filter.name, group: None, pending, status, role };
     if let Some(group) = group {
         body.group = Some(lookup::group(&client, &group).await?.id.clone());
     }

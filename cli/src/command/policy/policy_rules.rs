@@ -41,6 +41,40 @@ pub struct Create {
     change: object::Change,
 }
 
+/// `selvedge app allow`.
+#[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("who").required(true).multiple(true))]
+pub struct Allow {
+    #[arg(help = target::HELP)]
+    app: String,
+    /// Groups to allow
+    #[arg(value_name = "GROUP", group = "who")]
+    groups: Vec<String>,
+    /// Allow this group; may be repeated
+    #[arg(long, group = "who", hide = true)]
+    group: Vec<String>,
+    /// Allow this user; may be repeated
+    #[arg(long, group = "who")]
+    user: Vec<String>,
+    /// Name of the new policy (default: the application's, followed by the first group or user)
+    #[arg(long)]
+    name: Option<String>,
+    #[command(flatten)]
+    change: object::Change,
+}
+
+pub(crate) async fn allow(args: Allow, global: &Global) -> anyhow::Result<ExitCode> {
+    let Allow { app, groups, group, user, name, change } = args;
+    let allow = [groups, group].concat();
+    let apps = object::list(&crate::command::client(global)?, Kind::Segment).await?.objects;
+    let first = allow.iter().chain(&user).next().map_or("", |name| name.split('@').next().unwrap_or(name));
+    let suffix = first.replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+    let name = name.unwrap_or(format!("{}-{suffix}", target::find(&apps, &app)?.name));
+    let (deny, deny_user, directory) = (Vec::new(), Vec::new(), Vec::new());
+    create(Create { name, app: vec![app], allow, user, deny, deny_user, directory, expires: None, change }, global)
+        .await
+}
+
 pub(crate) async fn create(args: Create, global: &Global) -> anyhow::Result<ExitCode> {
     let client = crate::command::client(global)?;
     let apps = object::list(&client, Kind::Segment).await?.objects;

@@ -8,103 +8,23 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use selvedge_api::change::ChangedInfo;
 use selvedge_api::machines::{
-    ConnectorList, ConnectorView, DeviceList, DeviceView, Move, Moved, ReleaseAsked, Revoke, WorkloadList, WorkloadView,
+    ConnectorList, ConnectorView, Move, Moved, ReleaseAsked, Revoke, WorkloadList, WorkloadView,
 };
 use selvedge_broker_audit::clipped;
 use selvedge_broker_context::Problem;
 use selvedge_broker_context::auth::Caller;
 use selvedge_broker_context::change::Wanted;
-use selvedge_broker_context::input::{Input, Params};
+use selvedge_broker_context::input::Input;
 use selvedge_broker_context::read::Seen;
 use selvedge_broker_jobs::health::machines::{Attached, reports};
 use selvedge_domain::command::{self, Body, MoveConnector, Release, Subject};
 use selvedge_domain::rows::{
-    Broker, Connector, ConnectorGroup, Device, EnrolKind, Ephemeral, JoinRule, Placement, Segment, User, Workload,
+    Broker, Connector, ConnectorGroup, EnrolKind, Ephemeral, JoinRule, Placement, Segment, Workload,
 };
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Id, State as Applied};
-use serde::Deserialize;
-use utoipa::IntoParams;
 
 use crate::Context;
-use crate::api::policy::explain::user_id;
-
-/// Whose devices to return.
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct WhoseDevices {
-    /// Only those of this user: `userName`, `directory/userName` or ID.
-    user: Option<String>,
-    /// Only names that contain this text, ignoring case.
-    #[serde(default)]
-    name: String,
-    /// Only devices whose name or serial number contains this text, ignoring case.
-    find: Option<String>,
-    /// Only the device with this ID.
-    id: Option<String>,
-    /// Maximum number of devices; all if omitted.
-    limit: Option<usize>,
-}
-
-/// Lists devices.
-#[utoipa::path(get, path = "/api/v1/devices", tag = "identity", params(WhoseDevices),
-    responses((status = 200, body = DeviceList), (status = 404, body = Problem)))]
-pub(crate) async fn devices(
-    State(context): State<Arc<Context>>,
-    Seen(state): Seen,
-    Params(query): Params<WhoseDevices>,
-) -> Result<Json<DeviceList>, Problem> {
-    let listing = tokio::task::spawn_blocking(move || list_devices(&context, &state, query));
-    listing.await.map_err(|error| Problem::internal(&error))?.map(Json)
-}
-
-/// Slow: may scan all devices.
-fn list_devices(context: &Context, state: &Applied, query: WhoseDevices) -> Result<DeviceList, Problem> {
-    let WhoseDevices { user, name, find, id, limit } = query;
-    let view = |device: Device| {
-        let login = state.login_on(device.id()).filter(|_| !device.revoked);
-        let user = login.as_ref().and_then(|login| state.user_in(login));
-        let owner = device.user.and_then(|id| state.by_id::<User>(id));
-        let details = state.device_details(device.id());
-        DeviceView {
-            phone: super::phones::status::of_device(context, state, &device),
-            system: details.system,
-            client_version: details.client_version,
-            serial: details.serial,
-            last_seen_ms: details.last_seen_ms,
-            user_id: owner.as_ref().map(|user| user.id().to_string()),
-            login_expires_ms: login.filter(|_| user.is_some()).map(|login| login.expires_ms),
-            login: user.map(|user| user.user_name),
-            id: device.id().to_string(),
-            held: !device.revoked && state.is_held(device.id(), device.vouched_epoch),
-            user: owner.map(|user| user.user_name).unwrap_or_default(),
-            name: device.name,
-            enrolled_ms: device.enrolled_ms,
-            revoked: device.revoked,
-            disabled: device.disabled,
-        }
-    };
-    let wanted = name.to_lowercase();
-    let find = find.filter(|text| !text.is_empty()).map(|text| text.to_lowercase());
-    let id = id.as_deref().map(crate::api::id_of).transpose()?;
-    let is_wanted = |device: &Device| {
-        let name = device.name.to_lowercase();
-        let has_serial = |text: &str| {
-            state.device_details(device.id()).serial.is_some_and(|serial| serial.to_lowercase().contains(text))
-        };
-        id.is_none_or(|id| id == device.id())
-            && name.contains(&wanted)
-            && find.as_deref().is_none_or(|text| name.contains(text) || has_serial(text))
-    };
-    let limit = limit.unwrap_or(usize::MAX);
-    let devices = match (user, id) {
-        (Some(name), _) => state.devices_of(user_id(state, &name)?).filter(is_wanted).take(limit).map(view).collect(),
-        (None, Some(id)) => state.by_id::<Device>(id).into_iter().filter(is_wanted).take(limit).map(view).collect(),
-        (None, None) => state.rows::<Device>().filter(is_wanted).take(limit).map(view).collect(),
-    };
-    Ok(DeviceList { devices })
-}
 
 /// Lists workloads.
 #[utoipa::path(get, path = "/api/v1/workloads", tag = "identity", responses((status = 200, body = WorkloadList)))]
@@ -269,7 +189,7 @@ mod tests {
     use selvedge_broker_core::routing::Routing;
     use selvedge_domain::RowChange;
     use selvedge_domain::rows::Availability;
-    use selvedge_domain::rows::Row;
+    use selvedge_domain::rows::{Device, Row};
     use selvedge_domain::state::Meta;
     use selvedge_proto::relay::SoftState;
 

@@ -2,6 +2,7 @@
 
 pub(super) mod agents;
 pub(super) mod deleting;
+pub(super) mod devices;
 pub(super) mod ends;
 pub(super) mod gateways;
 pub(super) mod join_rules;

@@ -61,7 +61,13 @@ pub(crate) async fn add(
         }
         let body = Body::InviteUsers(InviteUsers { new: Vec::new(), resent: vec![Resend { user: user.id(), invite }] });
         let changed = context.change(&caller, &wanted, "user.add", &format!("user/{}", user.id()), body).await?;
-        return invited(&context, &changed, secret, vec![format!("this link is for the existing user `{name}`")]);
+        return invited(
+            &context,
+            &changed,
+            secret,
+            vec![format!("this link is for the existing user `{name}`")],
+            mail::Occasion::Invitation,
+        );
     }
     let mut notes = group_names::check(&state, &groups, &[])?;
     if let Some(note) = not_synchronised(&state).filter(|_| !new.owner) {
@@ -75,7 +81,13 @@ pub(crate) async fn add(
     let expires_ms = new.expires.as_deref().map_or(Ok(0), super::end_dates::parse)?;
     let target = format!("user:{user_name}");
     let body = Body::AddUser(AddUser { user_name, display_name: new.display_name, expires_ms, groups, invite });
-    invited(&context, &context.change(&caller, &wanted, "user.add", &target, body).await?, secret, notes)
+    invited(
+        &context,
+        &context.change(&caller, &wanted, "user.add", &target, body).await?,
+        secret,
+        notes,
+        mail::Occasion::Invitation,
+    )
 }
 
 /// Resets the passkey or password of a user, signs them out, and returns a new invitation.
@@ -90,9 +102,12 @@ pub(crate) async fn reset(
     let (secret, mut invite) = invitation(reset.life_s, reset.owner)?;
     let state = context.newest().await?;
     let user = state.by_id::<User>(local_user_id(&state, &reset.user)?);
+    // For a user who has not accepted yet, this is still the invitation.
+    let is_pending = user.as_ref().is_some_and(|user| state.is_pending(user));
+    let occasion = if is_pending { mail::Occasion::Invitation } else { mail::Occasion::Reset };
     invite.by_mail = !reset.no_mail && user.is_some_and(|user| mail::recipient(&state, &user, &[]).is_some());
     let (_, changed) = change(&context, &caller, &wanted, &reset.user, UserChange::Reset(invite)).await?;
-    invited(&context, &changed, secret, Vec::new())
+    invited(&context, &changed, secret, Vec::new(), occasion)
 }
 
 /// Changes a user's membership of local groups.
@@ -262,14 +277,20 @@ pub(crate) fn stored_invitation(state: &Applied, secrets: &[String]) -> Result<(
     account.and_then(|it| Some((state.by_id::<User>(it.id())?, it.invitation?.expires_ms))).ok_or_else(shown_before)
 }
 
-fn invited(context: &Context, changed: &Changed, secret: String, mut notes: Vec<String>) -> Result<Response, Problem> {
+fn invited(
+    context: &Context,
+    changed: &Changed,
+    secret: String,
+    mut notes: Vec<String>,
+    occasion: mail::Occasion,
+) -> Result<Response, Problem> {
     let state = changed.state(context)?;
     let invitation = invitation_link(context, &secret);
     let secrets = [secret];
     let (user, expires_ms) = stored_invitation(&state, &secrets)?;
     let id = user.id().to_string();
     let mut invitee = Invitee { user_name: user.user_name, invitation: Some(invitation.clone()), ..Invitee::default() };
-    notes.extend(mail::send(context, &state, std::slice::from_mut(&mut invitee), &secrets, expires_ms));
+    notes.extend(mail::send(context, &state, std::slice::from_mut(&mut invitee), &secrets, expires_ms, occasion));
     let invited =
         Invited { id, invitation, mail_to: invitee.mail_to, expires_ms, notes, changed: changed.info(context) };
     Ok(changed.answer(StatusCode::CREATED, invited))

@@ -16,17 +16,19 @@ pub(super) mod portal_tokens;
 pub(super) mod requests;
 pub(super) mod sync;
 pub mod user_export;
+mod user_traits;
+pub(super) mod users_preview;
 pub(super) mod whoami;
 
 use std::sync::Arc;
 
 use axum::Json;
-use axum::extract::State;
+use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use selvedge_api::change::ChangedInfo;
 use selvedge_api::people::{GroupList, GroupRole, GroupView, UserList, UserView};
-use selvedge_api::user_export::UserFilter;
+use selvedge_api::user_export::{UserFilter, UserStatus};
 use selvedge_broker_context::Problem;
 use selvedge_broker_context::auth::Caller;
 use selvedge_broker_context::change::Wanted;
@@ -42,6 +44,7 @@ use utoipa::IntoParams;
 use super::policy::explain::user_id;
 use super::{ROWS_MAX, id_of};
 use crate::Context;
+use crate::sorting::{Order, SortKey};
 
 /// Which users to return.
 #[derive(Deserialize, IntoParams)]
@@ -64,6 +67,16 @@ pub(super) struct WhichUsers {
     /// Only users who have not accepted their invitation.
     #[serde(default)]
     pending: bool,
+    /// Only users with this status.
+    #[param(inline)]
+    status: Option<UserStatus>,
+    /// Only administrators with this role, or with `any`.
+    role: Option<String>,
+    /// Sort by `user_name`, `display_name`, `role`, `last_seen` or `status`; `-` before it reverses the order.
+    sort: Option<String>,
+    /// With `sort`: the number of rows to skip.
+    #[serde(default)]
+    offset: usize,
     /// Maximum number of rows; 1,000 by default and at most.
     limit: Option<usize>,
     /// Only rows after this ID: `next` from the previous page.
@@ -81,6 +94,11 @@ pub(super) struct Which {
     /// Only groups that have an administrator's role.
     #[serde(default)]
     with_role: bool,
+    /// Sort by `name`, `directory`, `members` or `role`; `-` before it reverses the order.
+    sort: Option<String>,
+    /// With `sort`: the number of rows to skip.
+    #[serde(default)]
+    offset: usize,
     /// Maximum number of rows; 1,000 by default and at most.
     limit: Option<usize>,
     /// Only rows after this ID: `next` from the previous page.
@@ -94,6 +112,10 @@ impl Which {
 
     fn limit(&self) -> usize {
         self.limit.unwrap_or(ROWS_MAX).clamp(1, ROWS_MAX)
+    }
+
+    fn order(&self) -> Result<Option<Order<'_>>, Problem> {
+        Order::of_query(self.sort.as_deref(), self.offset, self.after.is_some())
     }
 
     fn after(&self) -> Result<Option<Id>, Problem> {
@@ -120,9 +142,9 @@ pub(super) async fn users(Seen(state): Seen, Params(which): Params<WhichUsers>) 
 }
 
 fn matching(state: &selvedge_domain::State, which: WhichUsers) -> Result<UserList, Problem> {
-    let WhichUsers { name, find, group, id, owners, pending, limit, after } = which;
-    let which = Which { name, with_role: false, limit, after };
-    let filter = UserFilter { find, group, pending };
+    let WhichUsers { name, find, group, id, owners, pending, status, role, sort, offset, limit, after } = which;
+    let which = Which { name, with_role: false, sort, offset, limit, after };
+    let filter = UserFilter { find, group, pending, status, role };
     let after = which.after()?;
     let passes = |user: &User| is_match(state, &filter, user);
     let rows: Box<dyn Iterator<Item = User>> = match (&filter.group, id) {
@@ -135,9 +157,26 @@ fn matching(state: &selvedge_domain::State, which: WhichUsers) -> Result<UserLis
         (_, None) => Box::new(filtered(state, &filter, after)?),
     };
     let mut rows = rows.filter(|user| (!owners || is_owner(state, user)) && which.takes(&user.user_name));
+    if let Some(order) = which.order()? {
+        let key = user_traits::sort_key(order.field)?;
+        let keyed = rows.map(|user| (key(state, &user), user.id())).collect();
+        let (ids, total) = order.page(keyed, which.offset, which.limit());
+        let users = Vec::from_iter(ids.into_iter().filter_map(|id| state.by_id(id)).map(|user| view(state, user)));
+        let more = which.offset.saturating_add(users.len()) < total;
+        return Ok(UserList { total: Some(total), more, next: None, users });
+    }
     let users: Vec<_> = rows.by_ref().take(which.limit()).map(|user| view(state, user)).collect();
     let more = rows.next().is_some();
-    Ok(UserList { more, next: next(more, users.last().map(|user| &user.id)), users })
+    Ok(UserList { total: None, more, next: next(more, users.last().map(|user| &user.id)), users })
+}
+
+/// Returns one user.
+#[utoipa::path(get, operation_id = "show_user", path = "/api/v1/users/{id}", tag = "identity",
+    params(("id" = String, Path, description = "ID, `userName` or `directory/userName`, percent-encoded")),
+    responses((status = 200, body = UserView), (status = 404, body = Problem)))]
+pub(super) async fn user(Seen(state): Seen, Path(id): Path<String>) -> Result<Json<UserView>, Problem> {
+    let user = state.by_id::<User>(user_id(&state, &id)?).ok_or_else(|| Problem::not_found("user not found"))?;
+    Ok(Json(view(&state, user)))
 }
 
 /// The matching users after an ID, in order. Users are read only as they are needed: a group may contain everybody.
@@ -146,6 +185,7 @@ pub(super) fn filtered<'a>(
     filter: &'a UserFilter,
     after: Option<Id>,
 ) -> Result<impl Iterator<Item = User> + 'a, Problem> {
+    filter.role.as_deref().map_or(Ok(()), user_traits::check_role)?;
     let rows: Box<dyn Iterator<Item = User> + 'a> = match &filter.group {
         None => Box::new(state.rows_after::<User>(after)),
         Some(id) => {
@@ -180,6 +220,8 @@ pub(super) fn view(state: &selvedge_domain::State, user: User) -> UserView {
         owner: is_owner(state, &user),
         group_roles: group_roles(state, &user),
         pending: state.is_pending(&user),
+        roles: user_traits::roles(state, &user).into_iter().map(str::to_owned).collect(),
+        last_seen_ms: user_traits::last_seen_ms(state, &user),
         user_name: user.user_name,
         display_name: user.display_name,
     }
@@ -212,6 +254,8 @@ fn lead_roles(delegations: &[Delegation], lead: Id) -> Vec<String> {
 fn is_match(state: &selvedge_domain::State, filter: &UserFilter, user: &User) -> bool {
     [&user.user_name, &user.display_name].iter().any(|name| contains(name, &filter.find))
         && (!filter.pending || state.is_pending(user))
+        && filter.status.is_none_or(|status| user_traits::status(state, user) == status)
+        && filter.role.as_deref().is_none_or(|role| user_traits::has_role(state, user, role))
 }
 
 fn is_owner(state: &selvedge_domain::State, user: &User) -> bool {
@@ -226,6 +270,12 @@ pub(super) async fn groups(
     Params(which): Params<Which>,
 ) -> Result<Json<GroupList>, Problem> {
     leads::refuse(caller.scope.as_ref(), which.with_role, "list administrators")?;
+    // May read all groups.
+    let listed = tokio::task::spawn_blocking(move || matching_groups(&state, &caller, &which)).await;
+    listed.map_err(|error| Problem::internal(&error))?.map(Json)
+}
+
+fn matching_groups(state: &selvedge_domain::State, caller: &Caller, which: &Which) -> Result<GroupList, Problem> {
     let role = |group: &Group| match group.role() {
         _ if caller.scope.is_some() => "hidden",
         AdminRole::Unspecified if state.is_lead_group(group) => AdminRole::Lead.name(),
@@ -233,7 +283,7 @@ pub(super) async fn groups(
     };
     let view = |group: Group| GroupView {
         id: group.id().to_string(),
-        directory: directory_name(&state, group.directory),
+        directory: directory_name(state, group.directory),
         members: state.rows_under::<Members>(&group.number.to_be_bytes()).map(|chunk| chunk.users.len()).sum(),
         role: role(&group).to_owned(),
         created_here: !group.is_pushed(),
@@ -245,9 +295,22 @@ pub(super) async fn groups(
         .rows_after::<Group>(which.after()?)
         .filter(|group| !which.with_role || group.role() != AdminRole::Unspecified)
         .filter(|group| which.takes(&group.display_name));
+    if let Some(order) = which.order()? {
+        let key: fn(&GroupView) -> SortKey = match order.field {
+            "name" => |it| SortKey::text(&it.unique_name),
+            "directory" => |it| SortKey::text(&it.directory),
+            "members" => |it| SortKey::Number(it.members as u64),
+            "role" => |it| SortKey::text(if it.role == "none" { "" } else { &it.role }),
+            _ => return Err(Order::unknown("`name`, `directory`, `members` and `role`")),
+        };
+        let keyed = rows.map(view).map(|group| (key(&group), group)).collect();
+        let (groups, total) = order.page(keyed, which.offset, which.limit());
+        let more = which.offset.saturating_add(groups.len()) < total;
+        return Ok(GroupList { total: Some(total), more, next: None, groups });
+    }
     let groups: Vec<_> = rows.by_ref().take(which.limit()).map(view).collect();
     let more = rows.next().is_some();
-    Ok(Json(GroupList { more, next: next(more, groups.last().map(|group| &group.id)), groups }))
+    Ok(GroupList { total: None, more, next: next(more, groups.last().map(|group| &group.id)), groups })
 }
 
 /// Gives the members of a group an administrator's role, or takes it away.

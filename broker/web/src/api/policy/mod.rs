@@ -1,5 +1,6 @@
 //! Routes for the configuration, and for explaining and simulating its effect.
 
+pub(super) mod applications;
 pub(super) mod config;
 pub(super) mod effects;
 pub(super) mod explain;
@@ -7,7 +8,7 @@ pub(super) mod lifecycle;
 pub(super) mod managed;
 mod members;
 pub(super) mod objects;
-pub(super) mod preview;
+pub(crate) mod preview;
 pub(super) mod reach;
 pub(super) mod released_cli;
 pub(super) mod revisions;

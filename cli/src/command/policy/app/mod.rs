@@ -31,6 +31,8 @@ pub enum Command {
     /// group if they are missing. Overwrites nothing, and refuses a host that a wildcard or network already covers. If
     /// you keep the configuration in files, add the output of `get -o yaml` to them before the next `apply --prune`.
     Create(create::Create),
+    /// Allow groups or users to reach an application, with a new policy
+    Allow(policy_rules::Allow),
     /// Change an application's hosts, ports, connector groups or routing; each option replaces its list
     #[command(aliases = ["update", "edit"])]
     Set(set::Set),
@@ -60,6 +62,7 @@ pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<Exi
         Command::List => output::table(&COLUMNS, segments(&all().await?).map(row))?,
         Command::Show(Show { name }) => show(&all().await?, &name)?,
         Command::Create(args) => return create::run(args, global).await,
+        Command::Allow(args) => return policy_rules::allow(args, global).await,
         Command::Set(args) => return set::run(args, global).await,
         Command::Rename(args) => return args.run(Kind::Segment, global).await,
         Command::Disable(args) => return args.run(Kind::Segment, true, global).await,

@@ -14,6 +14,7 @@ use crate::args::Global;
 use crate::command;
 use crate::command::people::delegation::{led_groups, replaced};
 use crate::command::policy::{apply, object};
+use crate::output;
 
 #[derive(Debug, clap::Args)]
 #[group(skip)]
@@ -46,6 +47,9 @@ pub(crate) async fn run(args: Set, global: &Global) -> anyhow::Result<ExitCode> 
     let client = command::client(global)?;
     let existing = apply::all(&client, &[]).await?;
     let app = args.changed(&existing.objects)?;
+    if !output::is_json() {
+        replacements(target::find(&existing.objects, &args.name)?, &app).into_iter().for_each(command::warn);
+    }
     let mut objects = Vec::new();
     if !app.internet && led_groups(&client).await?.is_empty() {
         objects.extend(args.host.iter().filter_map(|host| missing_zone(&existing.objects, host)));
@@ -88,6 +92,20 @@ impl Set {
     }
 }
 
+/// Names what an option removes, since people expect it to add.
+fn replacements(old: &Segment, new: &Segment) -> Vec<String> {
+    let lists = |app: &Segment| {
+        [[&app.hosts[..], &app.networks].concat(), app.tcp.clone(), app.udp.clone(), app.connector_groups.clone()]
+    };
+    let changes = ["hosts", "TCP ports", "UDP ports", "connector groups"].into_iter().zip(lists(old)).zip(lists(new));
+    let note = |((what, old), new): ((&str, Vec<String>), Vec<String>)| {
+        let now = if new.is_empty() { "none".to_owned() } else { output::some_of(&new) };
+        let is_removal = old.iter().any(|it| !new.contains(it));
+        is_removal.then(|| format!("note: {what}: {now}, instead of {}", output::some_of(&old)))
+    };
+    changes.filter_map(note).collect()
+}
+
 fn host(text: &str) -> anyhow::Result<Host> {
     Host::parse(text).context(
         "expected a host name or IP address; for ports, use `--port`, and for wildcards and networks, `selvedge apply`",
@@ -117,6 +135,13 @@ mod tests {
             let app = set(line).unwrap();
             assert_eq!([app.hosts, app.networks, app.tcp].map(|list| list.join(",")).join(" "), expected);
         }
+    }
+
+    #[test]
+    fn replacing_a_port_is_noted_and_adding_one_is_not() {
+        let notes = |line| replacements(&set("wiki --port 80").unwrap(), &set(line).unwrap());
+        assert_eq!(notes("wiki --port 443"), ["note: TCP ports: 443, instead of 80"]);
+        assert_eq!(notes("wiki --port 443,80 --udp-port 53"), [""; 0]);
     }
 
     #[test]

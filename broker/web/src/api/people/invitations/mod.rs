@@ -135,7 +135,14 @@ pub async fn deliver(
         for (user, secret) in answer.users.iter_mut().zip(&secrets) {
             user.invitation = Some(invitation_link(&context, secret));
         }
-        answer.notes.extend(mail::send(&context, &state, &mut answer.users, &secrets, expires_ms));
+        answer.notes.extend(mail::send(
+            &context,
+            &state,
+            &mut answer.users,
+            &secrets,
+            expires_ms,
+            mail::Occasion::Invitation,
+        ));
         answer.users.iter_mut().filter(|user| user.mail_to.is_some()).for_each(|user| user.invitation = None);
         Ok(match changed {
             Some(changed) => changed.answer(StatusCode::OK, answer),
