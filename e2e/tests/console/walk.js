@@ -258,11 +258,11 @@ async function lists(page) {
   assert.ok(await table.getByRole('checkbox').last().isChecked());
 
   await open(page, '/people');
-  for (const name of ['remote', 'temp']) await page.getByLabel(`Select ${name}@demo.test`).check();
+  for (const name of ['allowed', 'remote']) await page.getByLabel(`Select ${name}@demo.test`).check();
   await page.getByLabel('Action for the selected rows').selectOption('Disable');
   await check(page, 'users-selected');
   await enter(page.getByRole('button', { name: 'Review' }));
-  await page.getByText('2 users lose chat').waitFor();
+  await page.getByText(/^2 users lose .*chat/).waitFor();
   await check(page, 'users-review');
 }
 
