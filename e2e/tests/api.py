@@ -93,7 +93,7 @@ def succeed():
     ann, shop = "ann@test.example", {"host": "shop.internal", "port": port}
     for route in ("/agents /audit /audit/search /audit/streams /certificate /cluster/secret-keys /connectors /directories "
                   "/events /gateways /groups /health /keys /openapi.json /portals /receivers /revisions /sessions /tokens "
-                  "/users /workloads /devices/serials /join-rules /readmissions /whoami /events/snapshot").split():
+                  "/users /workloads /devices/serials /join-rules /readmissions /whoami /events/snapshot /applications").split():
         call(f"GET {route}")
     for route in ("/flows", "/flows/recorded", "/usage", "/discover", "/suggest", "/policies/usage"):
         call(f"POST {route}", {"since_ms": 0})
@@ -129,6 +129,7 @@ def succeed():
     for subject in ({"application": "shop"}, {"user": ann}):
         call("POST /review", subject)
     sales = next(group["id"] for group in call("GET /groups")["groups"] if "sales" in group.values())
+    call("POST /users/preview", {"users": [call("GET /users/{id}", path={"id": ann})["id"]], "action": "disable"})
     eve = {"user": "eve@local.example"}
     call("POST /users/add", {"user_name": eve["user"]})
     call("POST /users/groups", {**eve, "add": ["staff"]})

@@ -95,6 +95,8 @@ document.addEventListener("keydown", (event) => {
   const search = document.getElementById("search");
   if (event.key !== "/" || isTyping || !search) return;
   event.preventDefault();
+  // On a phone it is in the closed menu.
+  if (!search.checkVisibility()) document.getElementById("sections")?.showPopover();
   search.focus();
 });
 

@@ -177,9 +177,13 @@ fn posture_sections(view: PostureView, now_ms: u64) -> Vec<Section> {
 }
 
 async fn row(ask: &Ask, device: DeviceView, has_profiles: bool) -> Result<Row, Refused> {
-    let view = if has_profiles && !device.revoked { Some(posture(ask, &device.id).await?) } else { None };
+    let answer = if has_profiles && !device.revoked { Some(posture(ask, &device.id).await) } else { None };
+    // Several long pages in a row exceed the visitor's rate limit.
+    let is_limited = matches!(&answer, Some(Err(refused)) if refused.status == StatusCode::TOO_MANY_REQUESTS);
+    let view = if is_limited { None } else { answer.transpose()? };
     let lacking: Vec<String> = view.iter().flat_map(|it| &it.unsatisfied).map(|it| it.profile.clone()).collect();
     let checks = match view {
+        None if is_limited => Cell::status(Tone::Off, "Not checked: reload"),
         None => Cell::default(),
         Some(_) if lacking.is_empty() => Cell::status(Tone::Good, "Passed"),
         Some(_) => Cell::status(Tone::Waiting, format!("Fails {}", some_of(&lacking))),

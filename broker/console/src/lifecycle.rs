@@ -158,6 +158,22 @@ async fn plan(visitor: &Visitor, request: &Request) -> Result<(u64, Deletion), R
     Ok((all.revision, Deletion::plan(&all.objects, &key)))
 }
 
+/// The warnings about deleting several objects without their dependents.
+///
+/// **Errors** if one of them could not be deleted alone.
+pub(super) async fn check_deletions(visitor: &Visitor, keys: &[Key]) -> Result<Vec<String>, Refused> {
+    let all: ObjectList = visitor.ask.own("/api/v1/objects?all_kinds=true").await?;
+    let mut found = Vec::new();
+    for key in keys.iter().filter(|key| command_noun(key.kind).is_some()) {
+        let deletion = Deletion::plan(&all.objects, key);
+        if let Some(why) = deletion.refusal() {
+            return Err(Refused { status: StatusCode::CONFLICT, why: format!("{}: {why}", key.name) });
+        }
+        found.extend(warnings(&deletion).into_iter().map(|warning| format!("{}: {warning}", key.name)));
+    }
+    Ok(found)
+}
+
 fn dependents(deletion: &Deletion) -> Vec<Dependent> {
     let one = |key: &Key, effect: &str| Dependent {
         link: link_to(key.kind, &key.name),

@@ -109,7 +109,10 @@ pub(super) async fn page(visitor: Visitor, Query(choice): Query<Choice>) -> Resu
         links: links(&visitor, &choice, total),
         columns: &["User", "Name", "Groups", "Role", "Last seen", "Status"],
         rows: users.users.into_iter().map(|user| row(user, now_ms)).collect(),
-        when_empty: "Invite users, or connect a directory to provision them.",
+        when_empty: match choice.pending {
+            true => "Everybody has accepted their invitation.",
+            false => "Invite users, or connect a directory to provision them.",
+        },
         filters: vec![
             Filter::choice("Status", STATUSES),
             Filter::Choice("Group", offered),

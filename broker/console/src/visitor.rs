@@ -67,6 +67,15 @@ impl Visitor {
         }
     }
 
+    /// The key of the visitor's own row in the list of users or tokens.
+    pub fn own_row(&self) -> Option<String> {
+        let (actor, state) = (self.actor.as_ref()?, self.ask.context.cluster.state());
+        match actor.kind {
+            ActorKind::Login => Some(state.by_id::<Login>(actor.id?)?.user?.to_string()),
+            _ => Some(format!("tokens/{}", actor.id?)),
+        }
+    }
+
     /// The delegations of `scope`, with names in place of IDs.
     pub fn delegations(&self) -> Vec<Delegation> {
         let state = self.ask.context.cluster.state();

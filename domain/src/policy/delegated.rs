@@ -6,7 +6,6 @@
 
 use std::collections::BTreeSet;
 
-use super::denied_hosts::reads_host;
 use super::evaluate::Subject;
 use super::index::Loaded;
 use super::{Context, Fact, PolicyIndex, Reason, Request, Verdict};
@@ -16,7 +15,7 @@ use crate::segment::{Endpoint, Matched, SegmentIndex};
 
 /// In a verdict, by what a denied application covers a request for its possible alias.
 pub const SAME_SERVER: &str = "the same server";
-/// Most names that a connector resolves for one session. The others count as aliases of what is denied.
+/// Most denied names that a connector resolves for one session, and most disabled ones. Further denied names count as aliases.
 const COMPARED_NAMES_MAX: usize = 32;
 
 /// What an administrator has restricted among the other hosts of an endpoint's team, on its port.
@@ -30,13 +29,11 @@ pub(super) struct Restricted<'a> {
 }
 
 impl<'a> Restricted<'a> {
-    /// `resolved` is the address of the endpoint, if it is known.
     pub fn around(
         segments: &'a SegmentIndex,
         policies: &PolicyIndex,
         endpoint: &Endpoint,
         matched: &[Matched],
-        resolved: Option<Host>,
     ) -> Self {
         let Some(first) = matched.first().filter(|first| !first.confined_to.is_empty()) else { return Self::default() };
         let Some(denied) = policies.denied() else { return Self::default() };
@@ -54,8 +51,8 @@ impl<'a> Restricted<'a> {
                     other.first().is_some_and(|it| it.confined_to == first.confined_to)
                 }
             };
-            let names = segments.sibling_names(first, endpoint).map(|name| Host::Name(name.clone()));
-            let alike = names.chain(resolved).filter(|host| denied.hosts.may_match(&host.to_string()));
+            let names = segments.sibling_names(first, endpoint).filter(|name| denied.hosts.may_match(name));
+            let alike = names.map(|name| Host::Name(name.clone()));
             let hosts = BTreeSet::from_iter(denied.hosts.hosts.iter().filter(is_of_team).cloned().chain(alike));
             found.hosts = hosts.into_iter().filter(|host| *host != endpoint.host).collect();
         }
@@ -86,7 +83,7 @@ impl<'a> Restricted<'a> {
 
 /// Returns true if an endpoint may be a server of another host of its team, which an administrator has restricted.
 pub fn has_possible_aliases(segments: &SegmentIndex, policies: &PolicyIndex, endpoint: &Endpoint) -> bool {
-    let found = Restricted::around(segments, policies, endpoint, &segments.matched(endpoint), None);
+    let found = Restricted::around(segments, policies, endpoint, &segments.matched(endpoint));
     !(found.denied.is_empty() && found.hosts.is_empty() && found.disabled.is_empty())
 }
 
@@ -98,44 +95,34 @@ pub fn names_to_compare(
     principal: super::Principal,
     endpoint: &Endpoint,
 ) -> Vec<String> {
-    let names = closed_names(state, segments, policies, principal, endpoint).into_iter();
-    names.filter(|name| !name.starts_with('*')).take(COMPARED_NAMES_MAX).collect()
+    let is_name = |host: &String| matches!(Host::parse(host), Ok(Host::Name(_)));
+    let lists = closed_hosts(state, segments, policies, principal, endpoint);
+    lists.into_iter().flat_map(|hosts| hosts.into_iter().filter(is_name).take(COMPARED_NAMES_MAX)).collect()
 }
 
-/// The names and wildcards of an endpoint's team that may be closed to a principal.
-pub(super) fn closed_names(
+/// The names, wildcards and addresses of an endpoint's team that may be denied to a principal, and the disabled ones.
+pub(super) fn closed_hosts(
     state: &State,
     segments: &SegmentIndex,
     policies: &PolicyIndex,
     principal: super::Principal,
     endpoint: &Endpoint,
-) -> Vec<String> {
+) -> [BTreeSet<String>; 2] {
     let Restricted { denied, hosts, disabled } =
-        Restricted::around(segments, policies, endpoint, &segments.matched(endpoint), None);
-    let name = |host: &Host| if let Host::Name(name) = host { Some(name.clone()) } else { None };
-    let mut names = Vec::from_iter(disabled.iter().flat_map(|(_, hosts)| *hosts).filter_map(name));
+        Restricted::around(segments, policies, endpoint, &segments.matched(endpoint));
+    let disabled = disabled.iter().flat_map(|(_, hosts)| *hosts).map(Host::to_string).collect();
     let subject = (!denied.is_empty() || !hosts.is_empty()).then(|| Subject::find(state, principal)).flatten();
-    let Some((subject, _)) = subject else { return names };
+    let Some((subject, _)) = subject else { return [BTreeSet::new(), disabled] };
     let request = Request { principal, endpoint: endpoint.clone(), context: Context::default() };
     let covering = denied.iter().map(|(sibling, _)| sibling.clone()).collect();
     let verdict = Verdict { covering, ..Verdict::denial(segments, policies, &request) };
     let mut candidates = subject.candidates(policies, &verdict);
-    candidates.retain(|it| it.row.allow.is_none());
+    candidates.retain(|it| it.row.allow.is_none() && !it.is_simulated() && !it.row.expired);
     let named = BTreeSet::from_iter(candidates.iter().flat_map(|it| &it.row.references).filter_map(|it| it.id));
     let is_named = |it: &Matched| it.groups.iter().chain([&it.segment]).any(|id| named.contains(id));
     let patterns = denied.into_iter().filter(|(sibling, _)| is_named(sibling)).flat_map(|(_, hosts)| hosts);
-    names.extend(patterns.map(Pattern::to_string));
-    if candidates.iter().any(|it| covers_aliases(it)) {
-        names.extend(hosts.iter().filter_map(name));
-    }
-    let mut seen = BTreeSet::new();
-    names.retain(|name| seen.insert(name.clone()));
-    names
-}
-
-/// Returns true for an administrator's deny that must also be evaluated with the other hosts of a request's server.
-pub(super) fn covers_aliases(policy: &Loaded) -> bool {
-    policy.row.scope.is_none() && policy.forbids() && reads_host(&policy.row.template)
+    let singled_out = hosts.iter().filter(|host| candidates.iter().any(|it| it.denied_hosts().has(host)));
+    [patterns.map(Pattern::to_string).chain(singled_out.map(Host::to_string)).collect(), disabled]
 }
 
 /// Returns false for a lead's policy if the most specific match is not in the lead's segment group.

@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 
 use super::cautious::{WIDER, folded};
 use super::context::{Approval, Reads, texts};
-use super::delegated::{Restricted, covers_aliases};
+use super::delegated::Restricted;
 use super::index::{Body, KINDS, Loaded, Scope};
 use super::template::Tags;
 use super::{Context, Fact, PolicyIndex, PolicyRef, Principal, Request, claims, clock};
@@ -238,13 +238,14 @@ impl Verdict {
         let (mut covering, mut restricted) = (Vec::new(), Restricted::default());
         if policies.is_cautious() {
             covering = segments.covering(endpoint, &endpoint.host, &matched);
-            let resolved = context.resolved.map(|address| Host::Address(address.to_canonical()));
-            if context.unknown.contains(&Fact::Address) {
+            let is_unknown = context.unknown.contains(&Fact::Address);
+            if is_unknown {
                 covering.extend(segments.covering_any_address(endpoint, &matched));
-                restricted = Restricted::around(segments, policies, endpoint, &matched, None);
-            } else if let Some(address) = &resolved {
-                covering.extend(segments.covering(endpoint, address, &matched));
-                restricted = Restricted::around(segments, policies, endpoint, &matched, resolved);
+            } else if let Some(address) = context.resolved {
+                covering.extend(segments.covering(endpoint, &Host::Address(address.to_canonical()), &matched));
+            }
+            if is_unknown || context.resolved.is_some() {
+                restricted = Restricted::around(segments, policies, endpoint, &matched);
             }
         }
         // A wider application that is disabled counts only where it takes access away.
@@ -624,8 +625,8 @@ impl<'a> Asked<'a> {
                     let request = self.request(&Endpoint { host: host.clone(), ..self.endpoint.clone() }, body.reads);
                     request.ok().is_none_or(|request| outcome(&request, alone, entities) != Outcome::Unsatisfied)
                 };
-                let may_be_evaded = own == Outcome::Unsatisfied && !self.aliases.is_empty() && covers_aliases(loaded);
-                if may_be_evaded && self.aliases.iter().any(is_denied_as) { Outcome::Satisfied } else { own }
+                let mut aliases = self.aliases.iter().filter(|host| loaded.denied_hosts().has(host));
+                if own == Outcome::Unsatisfied && aliases.any(is_denied_as) { Outcome::Satisfied } else { own }
             }
             Err(broken) => Outcome::Failed(broken.to_string()),
         }

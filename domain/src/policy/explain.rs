@@ -237,7 +237,8 @@ pub(super) fn explained(
         explanation.message = format!("it is the same server as the disabled application `{name}`");
     }
     if verdict.allowed && request.context.resolved.is_none() {
-        let closed = super::delegated::closed_names(state, segments, policies, request.principal, &request.endpoint);
+        let closed = super::delegated::closed_hosts(state, segments, policies, request.principal, &request.endpoint);
+        let closed = BTreeSet::from_iter(closed.into_iter().flatten());
         if !closed.is_empty() {
             let names = crate::words::some_of(&Vec::from_iter(closed.iter().map(|name| format!("`{name}`"))));
             explanation.message += &format!(", unless it is the same server as {names}");

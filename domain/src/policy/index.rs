@@ -7,6 +7,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::context::Reads;
+use super::denied_hosts::DeniedHosts;
 use super::template::{Tags, Times, asked_of, conjuncts, each_entity, reads_login_strength};
 use super::{CAUTIOUS_SINCE, PolicyRef, cautious};
 use crate::Feature;
@@ -48,7 +49,7 @@ pub struct PolicyIndex {
 pub(super) struct Denied {
     /// Segments and segment groups.
     pub resources: BTreeSet<Id>,
-    pub hosts: super::denied_hosts::DeniedHosts,
+    pub hosts: DeniedHosts,
 }
 
 type ByResource = BTreeMap<Scope, Vec<Arc<Loaded>>>;
@@ -128,6 +129,7 @@ pub(super) struct Loaded {
     tags: Tags,
     mentions_forbid: bool,
     body: OnceLock<Result<Body, Broken>>,
+    denied_hosts: OnceLock<DeniedHosts>,
 }
 
 #[derive(Debug)]
@@ -239,11 +241,12 @@ impl PolicyIndex {
     pub(super) fn denied(&self) -> Option<&Denied> {
         let find = || {
             let mut denied = Denied::default();
-            for row in self.all().map(|it| &it.row).filter(|row| row.scope.is_none() && row.allow.is_none()) {
+            for loaded in self.all().filter(|it| it.row.scope.is_none() && it.row.allow.is_none()) {
+                let row = &loaded.row;
                 let effects = super::Effects::of(&row.template);
                 let places = row.references.iter().enumerate().filter(|(_, it)| it.kind.starts_with("Segment"));
                 denied.resources.extend(places.filter(|(at, _)| !effects.admits(*at)).filter_map(|(_, it)| it.id));
-                denied.hosts.add(&row.template);
+                denied.hosts.extend(loaded.denied_hosts());
             }
             denied
         };
@@ -387,7 +390,14 @@ impl Loaded {
         if scopes[0].len() * scopes[1].len() > ENTRIES_MAX && !super::is_about_talk(&row) {
             scopes[1] = vec![Scope::Any];
         }
-        Self { mentions_forbid: row.template.contains("\"forbid\""), scopes, tags, row, body: OnceLock::new() }
+        Self {
+            mentions_forbid: row.template.contains("\"forbid\""),
+            scopes,
+            tags,
+            row,
+            body: OnceLock::new(),
+            denied_hosts: OnceLock::new(),
+        }
     }
 
     pub fn body(&self) -> Result<&Body, &Broken> {
@@ -402,6 +412,15 @@ impl Loaded {
     /// The same for the resource.
     pub fn resources(&self) -> &[Scope] {
         &self.scopes[1]
+    }
+
+    /// The hosts whose aliases it denies too; none for a lead's policy.
+    pub fn denied_hosts(&self) -> &DeniedHosts {
+        self.denied_hosts.get_or_init(|| {
+            let is_administrators_deny = self.row.scope.is_none() && self.row.allow.is_none();
+            let policy = is_administrators_deny.then(|| serde_json::from_str(&self.row.template).ok()).flatten();
+            policy.map_or_else(DeniedHosts::default, |policy| DeniedHosts::of(&policy))
+        })
     }
 
     /// Returns true if it is a forbid.

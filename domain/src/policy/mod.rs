@@ -69,6 +69,7 @@ pub(crate) use clock::DAYS;
 pub use compile::{Error, compile, expand};
 pub use context::{Approval, Attested, CLIENT_TYPES, Claimed, Context, ELSEWHERE, PLATFORMS};
 pub use delegated::{SAME_SERVER, has_possible_aliases, names_to_compare};
+pub(crate) use denied_hosts::DeniedHosts;
 pub use entitlement::{Entitlement, Entitlements};
 pub use evaluate::{Permit, Reason, TIMED_VERDICT_MS_MAX, Verdict, decide};
 pub use expected::{Checked, TestFailure, check_denials, check_expected};

@@ -124,24 +124,40 @@ fn a_deny_leaves_the_teams_other_servers_and_users_alone() {
 #[test]
 fn every_kind_of_restriction_spares_other_servers_and_is_announced() {
     let by_address = DENIES[2].replace("db.pay.test", SERVER);
-    for deny in [DENIES[0], DENIES[2], DENIES[3], DENIES[4], &by_address, &DENIES[3].replace("db.*", "10.1.*.5")] {
+    for deny in [DENIES[0], DENIES[2], DENIES[3], DENIES[4], &by_address] {
         let mut team = Team::new();
         assert!(team.lead_can(put(&segment("wiki", "hosts: [wiki.pay.test]", 443))));
         let before = team.replica.state.clone();
         team.admin(put(deny));
         let reached = [SERVER, "10.1.0.6"].map(|address| team.allows(team.bob, "wiki.pay.test", address));
         assert_eq!(reached, [false, true], "{deny}");
-        if deny.contains("10.1.") {
-            continue;
-        }
         let state = &team.replica.state;
         let endpoint = Endpoint { host: Host::parse("wiki.pay.test").unwrap(), port: 443, transport: Transport::Tcp };
         let request = Request { principal: Principal::User(team.bob), endpoint, context: Context::default() };
         let message = policy::explain(state, &SegmentIndex::build(state), &team.policies, &request).message;
-        assert!(message.ends_with("unless it is the same server as `db.pay.test`"), "{deny}: {message}");
+        let closed = if deny == by_address { SERVER } else { "db.pay.test" };
+        assert!(message.ends_with(&format!("unless it is the same server as `{closed}`")), "{deny}: {message}");
         let wiki = policy::effects::Target::Application("wiki".to_owned());
         assert_eq!(crate::effects::between(state, &before).contains(&wiki), deny != DENIES[4], "{deny}");
     }
+}
+
+#[test]
+fn a_condition_on_other_hosts_neither_closes_nor_locks_a_teams_applications() {
+    let forbid = |name: &str, condition: &str, more: &str| {
+        put(&format!("{{kind: Policy, name: {name}, cedar: 'forbid(principal, action, resource) {condition};'{more}}}"))
+    };
+    let mut team = Team::new();
+    assert!(team.lead_can(put(&segment("wiki", "hosts: [wiki.pay.test]", 443))));
+    team.admin(forbid("only-wiki", r#"unless { context.observed.host == "wiki.pay.test" }"#, ""));
+    team.admin(forbid("trial", r#"when { context.observed.host == "db.pay.test" }"#, ", simulate: true"));
+    team.admin(forbid(
+        "names",
+        r#"when { context.observed.host like "10.*" || context.observed.host like "hr.*" }"#,
+        "",
+    ));
+    assert!(team.allows(team.bob, "wiki.pay.test", SERVER));
+    assert!(team.lead_can(delete(Kind::Segment, "db")));
 }
 
 #[test]

@@ -37,7 +37,9 @@ impl<'de> Visitor<'de> for ByFirstKey {
         }
         let text = serde_json::Value::deserialize(map)?.to_string();
         // References lead to files and variables of the broker's machine.
-        let elsewhere = |how: &str, _: &str| Err(format!("`{how}` works only in files that `selvedge apply` reads"));
+        let elsewhere = |how: &str, _: &str| {
+            Err(format!(r#"`{how}` works only in files: send a secret as text, in the form {{"KIND": {{...}}}}"#))
+        };
         let mut objects = document::parse("", &text, &elsewhere).map_err(|Wrong(_, why)| A::Error::custom(why))?;
         objects.pop().map(|(_, object)| object).ok_or_else(|| A::Error::missing_field("kind"))
     }

@@ -6,6 +6,7 @@
 mod action;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use askama::Template;
 use axum::http::StatusCode;
@@ -28,6 +29,9 @@ use crate::visitor::{RefusalPage as _, Visitor};
 pub(super) const PATH: &str = "/console/bulk";
 const ROWS_MAX: usize = PAGE_SIZES[PAGE_SIZES.len() - 1];
 const REQUESTS_AT_ONCE: usize = 8;
+/// For a row that meets the rate limit.
+const RETRIES_MAX: usize = 4;
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const CHANGES_SHOWN: usize = 50;
 
 /// A selected row.
@@ -82,7 +86,7 @@ pub(super) async fn send(visitor: Visitor, Form(form): Form<Vec<(String, String)
         return Err(Refused { status: StatusCode::FORBIDDEN, why }.page());
     }
     let shown = match request.action {
-        BulkAction::Objects(kind, step) => review::of_form(&visitor, request.draft(kind, step), Vec::new()).await,
+        BulkAction::Objects(kind, step) => review_objects(&visitor, &request, kind, step).await,
         action if action.needs_group() && request.group.is_empty() => choose_group(&visitor, request).await,
         _ if request.is_confirmed => apply(&visitor, request).await,
         _ => review(&visitor, request).await,
@@ -104,21 +108,6 @@ impl Request {
         }
         let (group, back) = (one("group").to_owned(), one("back").to_owned());
         Ok(Self { action, rows, group, back, is_confirmed: !one("confirmed").is_empty() })
-    }
-
-    fn draft(&self, kind: Kind, step: Step) -> Draft {
-        let names = self.rows.iter().map(|row| row.key.as_str());
-        let draft = match step {
-            Step::Delete => {
-                let keys = Vec::from_iter(names.map(|name| Key { kind, name: name.to_owned() }));
-                Draft::of(Vec::new(), &keys, String::new())
-            }
-            Step::Disable | Step::Enable => {
-                let edits = Vec::from_iter(names.map(|name| Edit::disable(kind, name, step == Step::Disable)));
-                Draft::default().with_edits(&edits)
-            }
-        };
-        Draft { next: self.back.clone(), ..draft }
     }
 
     /// `Disable 3 users`.
@@ -144,6 +133,21 @@ impl Request {
         let frame = Frame::new(visitor, section, title, self.action.command());
         show(StatusCode::OK, &Page { frame, request: self, stage, failures })
     }
+}
+
+async fn review_objects(visitor: &Visitor, request: &Request, kind: Kind, step: Step) -> Result<Response, Refused> {
+    let names = request.rows.iter().map(|row| row.key.as_str());
+    let (draft, warnings) = match step {
+        Step::Delete => {
+            let keys = Vec::from_iter(names.map(|name| Key { kind, name: name.to_owned() }));
+            (Draft::of(Vec::new(), &keys, String::new()), crate::lifecycle::check_deletions(visitor, &keys).await?)
+        }
+        Step::Disable | Step::Enable => {
+            let edits = Vec::from_iter(names.map(|name| Edit::disable(kind, name, step == Step::Disable)));
+            (Draft::default().with_edits(&edits), Vec::new())
+        }
+    };
+    review::of_form(visitor, Draft { next: request.back.clone(), ..draft }, warnings).await
 }
 
 async fn choose_group(visitor: &Visitor, request: Request) -> Result<Response, Refused> {
@@ -175,11 +179,25 @@ async fn apply(visitor: &Visitor, request: Request) -> Result<Response, Refused>
     }
     let (action, group) = (request.action, request.group.as_str());
     let one = |row: Selected| async move {
-        let refused = action.apply(visitor, &row.key, group).await.err()?;
-        Some((row.name, sentence(&refused.why)))
+        let mut outcome = action.apply(visitor, &row.key, group).await;
+        for _ in 0..RETRIES_MAX {
+            if !outcome.as_ref().is_err_and(|refused| refused.status == StatusCode::TOO_MANY_REQUESTS) {
+                break;
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+            outcome = action.apply(visitor, &row.key, group).await;
+        }
+        Some((row.name, sentence(&outcome.err()?.why)))
     };
-    let outcomes: Vec<_> = stream::iter(request.rows.clone()).map(one).buffered(REQUESTS_AT_ONCE).collect().await;
-    let failures = Vec::from_iter(outcomes.into_iter().flatten());
+    // The visitor's own row comes last, because it may end their credential.
+    let own_key = visitor.own_row();
+    let (own, others): (Vec<_>, Vec<_>) =
+        request.rows.iter().cloned().partition(|row| Some(&row.key) == own_key.as_ref());
+    let mut failures = Vec::new();
+    for rows in [others, own] {
+        let outcomes: Vec<_> = stream::iter(rows).map(one).buffered(REQUESTS_AT_ONCE).collect().await;
+        failures.extend(outcomes.into_iter().flatten());
+    }
     let title = match failures.len() {
         0 => format!("{}: done", request.in_words()),
         failed => format!("{}: {} done, {failed} failed", request.in_words(), request.rows.len() - failed),

@@ -128,3 +128,16 @@ async fn a_typo_creates_no_group_and_a_cancelled_rename_returns_to_the_old_name(
         "{review}"
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn revoking_ones_own_token_among_others_stops_nothing() {
+    let server = server().await;
+    let create = async |name: String| {
+        server.call("POST", "/api/v1/tokens", OWNER, json!({ "name": name, "role": "owner" })).await.expect(201)
+    };
+    let tokens = futures::future::join_all((0..20).map(|number| create(format!("t{number}")))).await;
+    let keys = Vec::from_iter(tokens.iter().map(|it| format!("tokens/{}", it["id"].as_str().unwrap())));
+    let form = bulk_form("token-revoke", &Vec::from_iter(keys.iter().map(|key| (&**key, ""))), &[("confirmed", "yes")]);
+    let done = bulk(&server, tokens[0]["token"].as_str().unwrap(), &form).await.text;
+    assert!(done.contains("Revoke 20 tokens: done"), "{done}");
+}

@@ -52,8 +52,9 @@ impl Edge {
         let state = self.ground.state();
         let indexes = self.decider.indexes(&state);
         let request = self.request_for(session, Some(Resolved::Unknown), &state, &indexes);
-        let is_allowed =
-            request.is_none_or(|it| policy::decide(&state, &indexes.segments, &indexes.policies, &it).allowed);
+        // Only the connector's response shows whether this is the server of a disabled application.
+        let is_allowed = !policy::has_possible_aliases(&indexes.segments, &indexes.policies, &session.endpoint)
+            && request.is_none_or(|it| policy::decide(&state, &indexes.segments, &indexes.policies, &it).allowed);
         *session.resolved.lock() = is_allowed.then_some(Resolved::Unknown);
         is_allowed
     }

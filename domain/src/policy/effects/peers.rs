@@ -48,7 +48,7 @@ impl<'a> Question<'a> {
         for (at, side) in sides.into_iter().enumerate() {
             let [matched, covering] = segments_of(&side.segments, &endpoint);
             let mut wider = [covering, side.segments.covering_any_address(&endpoint, &matched)].concat();
-            let restricted = Restricted::around(&side.segments, &side.policies, &endpoint, &matched, None);
+            let restricted = Restricted::around(&side.segments, &side.policies, &endpoint, &matched);
             wider.extend(restricted.denied.into_iter().map(|(sibling, _)| sibling));
             let about = |segments| resource_scopes(segments).into_iter().flat_map(move |scope| side.about(&scope));
             let relevant = about(&matched).chain(about(&wider).filter(|it| it.forbids()));

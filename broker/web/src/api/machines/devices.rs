@@ -8,8 +8,8 @@ use selvedge_api::machines::{DeviceList, DeviceView};
 use selvedge_broker_context::Problem;
 use selvedge_broker_context::input::Params;
 use selvedge_broker_context::read::Seen;
-use selvedge_domain::State as Applied;
 use selvedge_domain::rows::{Device, User};
+use selvedge_domain::{Feature, State as Applied};
 use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};
 
@@ -67,7 +67,7 @@ enum DeviceStatus {
 
 /// Lists devices.
 #[utoipa::path(get, path = "/api/v1/devices", tag = "identity", params(WhichDevices),
-    responses((status = 200, body = DeviceList), (status = 404, body = Problem)))]
+    responses((status = 200, body = DeviceList), (status = 404, body = Problem), (status = 409, body = Problem)))]
 pub(crate) async fn devices(
     State(context): State<Arc<Context>>,
     Seen(state): Seen,
@@ -79,6 +79,9 @@ pub(crate) async fn devices(
 
 /// Slow: may scan all devices.
 fn list(context: &Context, state: &Applied, which: &WhichDevices) -> Result<DeviceList, Problem> {
+    if which.unseen_days.is_some() && !state.supports(Feature::Sightings) {
+        return Err(Problem::conflict("devices are not recorded as seen until you run `selvedge cluster finalise`"));
+    }
     let id = which.id.as_deref().map(id_of).transpose()?;
     let after = which.after.as_deref().map(id_of).transpose()?;
     let candidates: Box<dyn Iterator<Item = Device>> = match (&which.user, id) {

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::destinations::{DestinationSet, Destinations};
 use crate::name::{Host, is_private};
-use crate::policy::Effects;
+use crate::policy::{DeniedHosts, Effects};
 use crate::rows::{Delegation, Policy, PolicyMode, PortRange, Segment};
 use crate::{Feature, Id, State};
 
@@ -38,7 +38,7 @@ impl Restrictions {
         let mut found = Self::default();
         let mut denied = BTreeSet::new();
         let mut excepted = BTreeSet::new();
-        let mut host_conditions = Vec::new();
+        let mut denied_hosts = DeniedHosts::default();
         for policy in
             state.rows::<Policy>().filter(|it| it.scope.is_none() && !it.expired && it.mode() == PolicyMode::Enforce)
         {
@@ -51,9 +51,9 @@ impl Restrictions {
                 continue;
             };
             let forbids = template["effect"] == "forbid" && template["action"]["entity"]["id"] != "egress";
-            if forbids && tests_host(&template["conditions"], &allotted) {
-                found.denies_host = true;
-                host_conditions.extend(state.supports(Feature::AliasDenies).then(|| template["conditions"].clone()));
+            found.denies_host |= forbids && tests_host(&template["conditions"], &allotted);
+            if state.supports(Feature::AliasDenies) {
+                denied_hosts.extend(&DeniedHosts::of(&template));
             }
             let effects = Effects::of_json(&template);
             for (at, place) in policy.references.iter().enumerate().filter(|(_, it)| it.kind.starts_with("Segment")) {
@@ -79,8 +79,12 @@ impl Restrictions {
                 found.denied_ports.extend(&segment.ports);
             }
             // Aliases are compared only with the names that the team's segments have.
-            let has_denied_host = || host_conditions.iter().any(|it| tests_host(it, &Destinations::of(&segment)));
-            let is_locked = is_denied || is_in(&excepted) || (is_own && has_denied_host());
+            let has_denied_host = || {
+                let own = Destinations::new(&segment.hosts, &[]);
+                denied_hosts.hosts.iter().any(|host| own.has(host))
+                    || segment.hosts.iter().any(|name| !name.starts_with('*') && denied_hosts.may_match(name))
+            };
+            let is_locked = is_denied || is_in(&excepted) || (is_own && !denied_hosts.is_empty() && has_denied_host());
             found.locked.extend(segment.id.filter(|_| is_locked));
             if is_locked || !is_own {
                 let destinations = Destinations::of(&segment);
