@@ -128,6 +128,7 @@ def succeed():
     call("POST /totals", {"subject": "cluster", "span": {"period": "day", "from_ms": 0}})
     for subject in ({"application": "shop"}, {"user": ann}):
         call("POST /review", subject)
+    call("POST /review/past", {"subject": {"application": "shop"}, "since": time.strftime("%Y-%m-%d", time.gmtime())})
     sales = next(group["id"] for group in call("GET /groups")["groups"] if "sales" in group.values())
     call("POST /users/preview", {"users": [call("GET /users/{id}", path={"id": ann})["id"]], "action": "disable"})
     eve = {"user": "eve@local.example"}
