@@ -125,10 +125,13 @@ pub fn prune(state: &State) -> Body {
 
 pub fn roll_back(state: &State, revisions: u64) -> Option<Body> {
     let revision = policy::revision(state).checked_sub(revisions)?;
-    let (now, then) = (listed(state), listed(&state.at_revision(revision)?));
+    let earlier = state.at_revision(revision)?;
+    let (now, then) = (listed(state), listed(&earlier));
+    let rebound = state.rebound_since(&earlier);
+    let differs = |object: &Object| !now.contains(object) || rebound.contains(&object.key());
     let deletes =
         prune::missing(&prune::keys(&now), &Vec::from_iter(then.iter().map(Object::key).chain([any_group()])));
-    Some(change(then.into_iter().filter(|object| !now.contains(object)).collect(), deletes, Some(revision)))
+    Some(change(then.into_iter().filter(differs).collect(), deletes, Some(revision)))
 }
 
 fn any_group() -> Key {
@@ -201,6 +204,14 @@ fn the_rules_of_version_4_violate_what_today_holds() {
         assert!(old.violations.contains_key(&property), "{steps:?}: {:?}", old.violations);
         assert!(new.violations.is_empty() && new.refused.is_empty(), "{:?} {:?}", new.violations, new.refused);
     }
+}
+
+#[test]
+fn a_rollback_removes_the_namesake_of_a_deleted_member() {
+    let first = [AddUser("ann", "", false), Regroup("local/ann", "temps", true), DeleteLocalUser("local/ann")];
+    let world = World::after(&[&first[..], &[Import("ann", "temps"), RollBackGroups(1)]].concat());
+    assert!(world.refused.is_empty() && world.violations.is_empty(), "{:?} {:?}", world.refused, world.violations);
+    assert!(members(world.state(), &world.state().group_named("temps").unwrap()).is_empty());
 }
 
 #[test]

@@ -98,6 +98,40 @@ fn a_rollback_neither_permits_a_namesake_nor_drops_a_test_unasked() {
 }
 
 #[test]
+fn a_rollback_takes_back_what_a_namesake_got_under_the_same_text() {
+    use_own_loopback();
+    let shop = Shop::prepare(1);
+    let deployment = &shop.deployment;
+    let write = |name: &str| {
+        let allotment = "segment_group: pay, networks: [10.9.0.0/24], connector_groups: [pay]";
+        let objects = [
+            "{kind: Region, name: pay, latitude: 1, longitude: 1}".to_owned(),
+            "{kind: ConnectorGroup, name: pay, region: pay}".to_owned(),
+            "{kind: SegmentGroup, name: pay}".to_owned(),
+            format!("{{kind: Group, name: temps, users: [{name}]}}"),
+            format!("{{kind: Policy, name: cy, allow: {{users: [{name}]}}}}"),
+            format!("{{kind: Delegation, name: pay, users: [{name}], {allotment}}}"),
+        ];
+        apply(&shop, &Vec::from_iter(objects.iter().map(String::as_str)));
+    };
+    let leaver = deployment.user(&shop.token, "cy@test.example");
+    write("cy@test.example");
+    let earlier = deployment.json(&["revision", "list", "--json"])["revisions"][0]["revision"].to_string();
+    write("bob@test.example");
+    assert_eq!(deployment.http(0, "DELETE", &format!("/scim/v2/Users/{leaver}"), &shop.token, None).0, 204);
+    deployment.user(&shop.token, "cy@test.example");
+    write("cy@test.example");
+    let port = shop.app.port().to_string();
+    let explain = ["explain", "--user", "cy@test.example", "--host", "shop.internal", "--port", &port];
+    assert!(deployment.run(&explain).status.success());
+
+    let undone = deployment.json(&["revision", "rollback", &earlier, "--json"]);
+    let changed = undone["changed"].as_array().unwrap().iter().map(|it| it["kind"].as_str().unwrap());
+    assert_eq!(std::collections::BTreeSet::from_iter(changed), ["Delegation", "Group", "Policy"].into(), "{undone}");
+    assert!(!deployment.run(&explain).status.success());
+}
+
+#[test]
 fn revoking_a_token_shows_what_it_made_and_how_to_revoke_that() {
     use_own_loopback();
     let shop = Shop::prepare(1);

@@ -33,6 +33,10 @@ pub struct ObjectList {
     /// The objects that the caller's `prune` keeps because of a delegation.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub delegated: Vec<Key>,
+    /// In an earlier revision: the objects whose names mean other users, groups or workloads now. To restore that
+    /// revision, apply them even if their text is the same.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rebound: Vec<Key>,
 }
 
 impl ObjectList {

@@ -1,5 +1,6 @@
 //! `selvedge revision`: the history of the configuration.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use reqwest::Method;
@@ -87,8 +88,11 @@ pub(crate) async fn run(command: Revision, global: &Global) -> anyhow::Result<Ex
                 (list.revision, list.objects.into_iter().filter(is_restored).collect::<Vec<_>>())
             };
             let (mut revision, now) = restored(all(&client, &[]).await?);
-            let (_, then) = restored(all(&client, &at(Some(to))).await?);
-            let parts = bulk::parts(&now, &then, gone(&now, &then))?;
+            let mut then = all(&client, &at(Some(to))).await?;
+            let rebound = BTreeSet::from_iter(std::mem::take(&mut then.rebound));
+            let (_, then) = restored(then);
+            let comparable = Vec::from_iter(now.iter().filter(|object| !rebound.contains(&object.key())).cloned());
+            let parts = bulk::parts(&comparable, &then, gone(&now, &then))?;
             let has_disabled = now.iter().any(|object| object.disabled().is_some());
             if parts.len() > 1 {
                 anyhow::ensure!(!dry_run, "{}: `--dry-run` is limited to one transaction", bulk::SEVERAL);

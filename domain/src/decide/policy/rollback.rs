@@ -3,13 +3,14 @@
 //! **Invariant:** a rollback never gives the place of a deleted user or workload to a namesake, nor that of a group to one
 //! of another directory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use crate::Feature;
 use crate::command::{Rejected, RejectedCode};
 use crate::policy::{Effects, is_there};
-use crate::rows::{Group, Policy, Reference, Revision, Row};
+use crate::rows::{Delegation, Group, Policy, Reference, Revision, Row};
+use crate::spec::{Key, Kind};
 use crate::state::{IndexKey, State, Table, decoded};
+use crate::{Feature, Id};
 
 /// The revision that a transaction returns to.
 pub(crate) struct Rollback {
@@ -114,4 +115,36 @@ impl Rollback {
         }
         references
     }
+}
+
+impl State {
+    /// The objects of an earlier revision whose names mean other users, groups or workloads now. A rollback has to apply
+    /// them even if their text is the same.
+    pub fn rebound_since(&self, then: &Self) -> Vec<Key> {
+        let mut keys = Vec::new();
+        let mut compare = |kind: Kind, name: String, then: &[Reference], now: Option<Vec<Reference>>| {
+            if now.is_some_and(|now| principals(&now) != principals(then)) {
+                keys.push(Key { kind, name });
+            }
+        };
+        for group in then.listed_groups() {
+            let name = then.unique_name(&group);
+            let now = self.listed_group(&name).map(|it| it.users);
+            compare(Kind::Group, name, &group.users, now);
+        }
+        for policy in then.rows::<Policy>() {
+            let now = self.find::<Policy>(IndexKey::name(&policy.name)).map(|it| it.references);
+            compare(Kind::Policy, policy.name, &policy.references, now);
+        }
+        for delegation in then.rows::<Delegation>() {
+            let now = self.find::<Delegation>(IndexKey::name(&delegation.name)).map(|it| it.leads);
+            compare(Kind::Delegation, delegation.name, &delegation.leads, now);
+        }
+        keys
+    }
+}
+
+fn principals(references: &[Reference]) -> BTreeSet<Id> {
+    let is_principal = |it: &&Reference| matches!(it.kind.as_str(), "User" | "Group" | "Workload");
+    references.iter().filter(is_principal).filter_map(|it| it.id).collect()
 }

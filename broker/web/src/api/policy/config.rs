@@ -85,10 +85,14 @@ pub(crate) async fn list(
 
 fn matching(state: Arc<Applied>, scope: Option<&Scope>, which: Which) -> Result<ObjectList, Problem> {
     leads::refuse(scope, which.revision.is_some(), "read earlier revisions")?;
-    let state = match which.revision {
-        Some(number) => Arc::new(revisions::at(&state, number)?),
-        None => state,
+    let then = which.revision.map(|number| revisions::at(&state, number)).transpose()?;
+    let is_everything = which.kind.is_none() && which.name.is_none();
+    let rebound = match &then {
+        // Older programs cannot read every kind.
+        Some(then) if is_everything && which.all_kinds => state.rebound_since(then),
+        _ => Vec::new(),
     };
+    let state = then.map_or(state, Arc::new);
     let mut objects = of_kind(&state, which.kind);
     if which.kind.is_none() && !which.all_kinds {
         objects.retain(|object| object.key().kind <= Kind::JoinRule);
@@ -114,6 +118,7 @@ fn matching(state: Arc<Applied>, scope: Option<&Scope>, which: Which) -> Result<
         delegated: keys.into_iter().filter(|key| !prunable.contains(key)).collect(),
         disabled: objects.iter().map(Object::key).filter(|key| state.is_disabled(key)).collect(),
         managed: objects.iter().map(Object::key).filter_map(managed).collect(),
+        rebound,
         revision: policy::revision(&state),
         position: state.position().to_string(),
         unresolved: unresolved_in(&state, objects.iter()).into_iter().map(Verbatim::new).collect(),
