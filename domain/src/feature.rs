@@ -43,6 +43,10 @@ features! {
         History,
         /// Policies are analysed as trees, not searched as text.
         TypedConditions,
+        /// Team leads answer the access requests for their applications.
+        LeadApprovals,
+        /// Local users change their own passwords.
+        OwnPasswords,
     }
     4 => {
         /// An audit record of a change has the row as it was before.

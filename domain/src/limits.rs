@@ -157,6 +157,8 @@ pub const DESCRIPTION_CHARS_MAX: usize = 200;
 pub const TRUSTED_ORIGINS_MAX: usize = 8;
 /// Requests of one user that can wait for an answer.
 pub const REQUESTS_PER_USER_MAX: usize = 20;
+/// Devices of one user that wait for approval.
+pub const UNAPPROVED_DEVICES_MAX: usize = 5;
 /// How long a request for access waits for an answer, and an answer is kept after it has ended, in milliseconds.
 pub const REQUEST_MS: u64 = 30 * 24 * 3_600_000;
 /// Lifetime of a login by one-time code, in milliseconds.

@@ -114,6 +114,8 @@ def succeed():
     device = {"id": call("GET /devices", user=ann)["devices"][0]["id"]}
     call("POST /devices/{id}/posture", {"source": "mdm", "facts": {"compliant": True}}, device)
     call("GET /devices/{id}/posture", path=device)
+    call("POST /devices/approve", {"device": device["id"]})
+    call("GET /requests/available")
     call("POST /requests/answer", {"request": call("GET /requests")["requests"][0]["id"], "approved": True})
     call("POST /channels/test", {"name": "chat"})
     call("GET /channels")
@@ -125,6 +127,7 @@ def succeed():
     for route in ("/disable", "/enable"):
         call(f"POST {route}", {"subject": f"user/{ann}"})
     call("GET /activity", application="shop", period="day")
+    call("GET /activity/top", period="day")
     call("POST /totals", {"subject": "cluster", "span": {"period": "day", "from_ms": 0}})
     for subject in ({"application": "shop"}, {"user": ann}):
         call("POST /review", subject)
@@ -135,6 +138,7 @@ def succeed():
     call("POST /users/add", {"user_name": eve["user"]})
     call("POST /users/groups", {**eve, "add": ["staff"]})
     call("POST /users/rename", {**eve, "display_name": "Eve"})
+    call("POST /users/owner", {**eve, "owner": False})
     call("GET /users/logins", **eve)
     call("POST /users/import", {"list": "fay@local.example"})
     call("GET /users/import/progress")

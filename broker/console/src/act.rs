@@ -8,8 +8,8 @@ use selvedge_api::access::{LoginsOf, MadeBy};
 use selvedge_api::agents::Confirmation;
 use selvedge_api::ca::EndRotation;
 use selvedge_api::cluster::Drain;
-use selvedge_api::machines::{Deletion, ReadmissionAnswer, ReleaseAsked, Revoke};
-use selvedge_api::people::{GroupRole, Which, WhichLocalUser};
+use selvedge_api::machines::{ApproveDevice, Deletion, ReadmissionAnswer, ReleaseAsked, Revoke};
+use selvedge_api::people::{GroupRole, UserOwner, Which, WhichLocalUser};
 use selvedge_api::phones::{DisablePhones, EnablePhones};
 use selvedge_api::sessions::Cut;
 use selvedge_api::updates::{ResumeRollouts, WhichRollouts};
@@ -141,6 +141,13 @@ pub(super) async fn act(visitor: Visitor, Form(sent): Form<Sent>) -> Response {
         }
         "remove-role" => {
             change(&visitor, "POST", "/api/v1/groups/role", &GroupRole { group: subject, role: None }).await
+        }
+        "approve-device" => {
+            change(&visitor, "POST", "/api/v1/devices/approve", &ApproveDevice { device: subject }).await
+        }
+        "make-owner" | "remove-owner" => {
+            let body = UserOwner { user: subject, owner: action == "make-owner" };
+            change(&visitor, "POST", "/api/v1/users/owner", &body).await
         }
         "unlock" => change(&visitor, "POST", "/api/v1/users/unlock", &WhichLocalUser { user: subject }).await,
         "delete-user" => {

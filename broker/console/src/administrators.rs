@@ -16,6 +16,8 @@ use crate::tasks;
 use crate::visitor::{RefusalPage as _, Visitor};
 
 const PATH: &str = "/console/administrators";
+pub(super) const NEW_OWNER_WARNING: &str = "They keep their passkeys and password, and must sign in again. First ask them \
+    whether they sign in to this account themselves: whoever invited them could have accepted the invitation.";
 
 pub(super) async fn page(visitor: Visitor) -> Result<Response, Response> {
     let ask = &visitor.ask;
@@ -53,10 +55,10 @@ pub(super) async fn page(visitor: Visitor) -> Result<Response, Response> {
     let tables = vec![
         Table {
             title: "Owners".to_owned(),
-            about: "Owners are local accounts with full access. To remove the role, reset the account. \
+            about: "Owners are local accounts with full access. Remove the role on the user's page. \
                 For the roles of API tokens, see Tokens."
                 .to_owned(),
-            links: tasks::links(&visitor, &["owner"]),
+            links: tasks::links(&visitor, &["make-owner", "owner"]),
             columns: &["User", "Account"],
             rows: owners.collect(),
             ..Table::default()

@@ -15,12 +15,15 @@ use selvedge_api::record::Record;
 use selvedge_api::sessions::SessionList;
 use selvedge_broker_web::Context;
 use selvedge_broker_web::api::health::segment_of;
-use selvedge_domain::rows::{PortalGroup, User, WebApplication};
+use selvedge_domain::policy::access_map::Focus;
+use selvedge_domain::rows::{self, PortalGroup, User, WebApplication};
 use selvedge_domain::segment::SegmentIndex;
 use selvedge_domain::spec::{Key, Kind, Object, Segment};
+use selvedge_domain::state::IndexKey;
 use selvedge_domain::words;
 use serde::Deserialize;
 
+use super::access_map::AccessMap;
 use super::attention::DAY_MS;
 use super::bulk::BulkAction;
 use super::chart::Charts;
@@ -214,6 +217,7 @@ struct Application {
     edit: String,
     links: Option<Links>,
     policies: RelatedPolicies,
+    map: Option<AccessMap>,
     /// Where browsers reach it through portals.
     urls: Vec<String>,
     connectors: Vec<Reaches>,
@@ -268,7 +272,9 @@ async fn one(
     let key = Key { kind: Kind::Segment, name: segment.name.clone() };
     let published = state.rows::<WebApplication>().filter(|row| row.spec.segment.eq_ignore_ascii_case(&segment.name));
     let url = |row: WebApplication| Some(state.by_id::<PortalGroup>(row.group)?.spec.origin(&row.spec.hostname));
+    let row = state.find::<rows::Segment>(IndexKey::name(&segment.name));
     let page = Application {
+        map: row.map(|row| AccessMap::of(context, Focus::Application(row.id()))),
         frame: Frame::new(visitor, "/console/applications", title, command)
             .managing_action(
                 link("/console/edit", &[("kind", "Policy"), ("rule.segments", &segment.name)]),

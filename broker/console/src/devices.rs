@@ -22,6 +22,7 @@ use crate::objects;
 use crate::visitor::{RefusalPage as _, Visitor};
 
 const PATH: &str = "/console/devices";
+pub(super) const QUEUE_PATH: &str = "/console/devices?status=unapproved";
 const DEVICE_PATH: &str = "/console/devices/device";
 const PAGING: Paging = Paging(&[
     ("Device", "name"),
@@ -31,6 +32,7 @@ const PAGING: Paging = Paging(&[
     ("Status", "status"),
 ]);
 const STATUSES: &[(&str, &str)] = &[
+    ("unapproved", "Waiting for approval"),
     ("signed_in", "Signed in"),
     ("signed_out", "Signed out"),
     ("disabled", "Disabled"),
@@ -43,6 +45,7 @@ const UNSEEN_DAYS: &[(&str, &str)] = &[
     ("90", "Not seen for 90 days"),
     ("365", "Not seen for a year"),
 ];
+const WAITING: &str = "Waiting for approval";
 /// Each row's posture takes a request of its own.
 const REQUESTS_AT_ONCE: usize = 25;
 
@@ -53,14 +56,16 @@ pub(super) async fn page(visitor: Visitor) -> Result<Response, Response> {
     let answers = tokio::try_join!(ask.own::<DeviceList>(&path), objects::table(&visitor, Kind::Posture));
     let (list, mut profiles) = answers.map_err(Refused::page)?;
     let has_profiles = !profiles.rows.is_empty();
+    let mut bulk = BulkAction::offered(&BulkAction::DEVICES, &visitor);
+    bulk.retain(|action| *action != BulkAction::ApproveDevices || list.devices.iter().any(|it| it.unapproved));
     let rows = stream::iter(list.devices).map(|device| row(ask, device, has_profiles)).buffered(REQUESTS_AT_ONCE);
     let total = list.total.unwrap_or(0);
-    let devices = Table {
+    let mut devices = Table {
         columns: &["Device", "User", "System", "Client", "Serial number", "Posture", "Last seen", "Status"],
         rows: rows.try_collect().await.map_err(Refused::page)?,
         when_empty: "Devices appear here when users sign in with the client.",
         filters: vec![Filter::choice("Status", STATUSES), Filter::choice("Last seen", UNSEEN_DAYS)],
-        bulk: BulkAction::offered(&BulkAction::DEVICES, &visitor),
+        bulk,
         source: Source::Paged { paging: PAGING, total },
         ..Table::default()
     };
@@ -69,8 +74,19 @@ pub(super) async fn page(visitor: Visitor) -> Result<Response, Response> {
         title += &format!(" not seen for {days} days");
         command += &format!(" --unseen-days {}", quoted(days));
     }
+    if status == "unapproved" {
+        title += " waiting for approval";
+        command += " --unapproved";
+    }
     profiles.keep_matching(find);
     let frame = Frame::new(&visitor, PATH, title, command);
+    let state = ask.context.cluster.state();
+    let waiting = state.approval_queue().count();
+    if waiting > 0 && status != "unapproved" {
+        devices.links.push((QUEUE_PATH.to_owned(), format!("{} waiting for approval", count(waiting, "device"))));
+    } else if !state.approves_devices() && visitor.may(Permission::Manage) {
+        devices.links.push(("/console/organisation".to_owned(), "Require approval of new devices".to_owned()));
+    }
     Ok(listing::prefiltered(frame, "Device, user or serial number", vec![devices, profiles]))
 }
 
@@ -136,6 +152,9 @@ pub(super) fn acts(visitor: &Visitor, device: &DeviceView, back: &str) -> Vec<Ac
     let subject = format!("device/{}", device.id);
     let act = |action, label, warning| Act { action, subject: subject.clone(), label, warning, back: back.to_owned() };
     let mut acts = Vec::new();
+    if device.unapproved && !device.revoked && visitor.may(Permission::Disable) {
+        acts.push(Act { subject: device.id.clone(), ..act("approve-device", "Approve", "") });
+    }
     if !device.revoked && visitor.may(Permission::Disable) {
         acts.push(match device.disabled {
             true => act("enable", "Enable", ""),
@@ -191,6 +210,7 @@ async fn row(ask: &Ask, device: DeviceView, has_profiles: bool) -> Result<Row, R
     let status = match (status(&device), device.phone_problem()) {
         (status, Some(problem)) => Cell::status(Tone::Bad, format!("{status}, {problem}")),
         (status, None) if device.held => Cell::status(Tone::Bad, status),
+        (status @ WAITING, None) => Cell::status(Tone::Waiting, status),
         (status @ "Signed in", None) => Cell::status(Tone::Good, status),
         (status, None) => Cell::status(Tone::Off, status),
     };
@@ -210,6 +230,7 @@ fn status(device: &DeviceView) -> &'static str {
         [true, ..] => "Revoked",
         [_, true, ..] => "Quarantined after a restore",
         [.., true, _] => "Disabled",
+        _ if device.unapproved => WAITING,
         [.., true] => "Signed in",
         _ => "Signed out",
     }

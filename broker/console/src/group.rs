@@ -6,10 +6,12 @@ use axum::response::{IntoResponse as _, Redirect, Response};
 use selvedge_api::people::{GroupList, GroupView, UserGroups, UserList, UserView};
 use selvedge_broker_web::ask::{Ask, Refused};
 use selvedge_domain::Permission;
+use selvedge_domain::policy::access_map::Focus;
 use selvedge_domain::spec::{Key, Kind};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
+use crate::access_map::AccessMap;
 use crate::bulk::BulkAction;
 use crate::frame::{Frame, count, link, moment, quoted, sentence, show};
 use crate::input::{Form, Query};
@@ -52,6 +54,7 @@ struct Page {
     members: Vec<Member>,
     next_page: Option<String>,
     policies: RelatedPolicies,
+    map: Option<AccessMap>,
 }
 
 struct Member {
@@ -149,6 +152,7 @@ async fn page(visitor: &Visitor, request: Request, problem: String) -> Result<Re
         .about(visitor, Some(&key));
     let next_page = |after: &str| link(PATH, &[("name", name), ("find", &request.find), ("after", after)]);
     let page = Page {
+        map: group.id.parse().ok().map(|id| AccessMap::of(&visitor.ask.context, Focus::Group(id))),
         may_edit: frame.may_manage && group.created_here,
         links: Links::new(&key, Some(group.disabled)),
         members: users.users.iter().map(member).collect(),

@@ -4,6 +4,7 @@
 //! that.
 //! **Invariant:** text from elsewhere is always rendered as text: the templates escape it.
 
+mod access_map;
 mod access_review;
 mod act;
 mod activity;

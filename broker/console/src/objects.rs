@@ -36,7 +36,7 @@ pub(super) async fn groups(visitor: Visitor, Query(search): Query<Search>) -> Re
 
 pub(super) async fn organisation(visitor: Visitor) -> Result<Response, Response> {
     let mut table = table(&visitor, Kind::Organisation).await.map_err(Refused::page)?;
-    table.title = "Name, logo and help contact".to_owned();
+    table.title = "Branding, devices and accounts".to_owned();
     table.links.clear();
     let mut frame = Frame::new(&visitor, "/console/organisation", "Organisation", "selvedge organisation show");
     if visitor.may(Permission::Manage) {
@@ -53,7 +53,13 @@ pub(super) async fn of_kind(ask: &Ask, kind: Kind) -> Result<Vec<Object>, Refuse
 
 pub(super) async fn table(visitor: &Visitor, kind: Kind) -> Result<Table, Refused> {
     let noun = ObjectForm::of(kind).map_or("object", |form| form.noun);
-    let new = (format!("/console/edit?kind={kind:?}"), format!("New {noun}"));
+    let new = match kind {
+        // Its own form needs a portal group.
+        Kind::WebApplication => {
+            ("/console/task?task=browser-access".to_owned(), "Add an existing application".to_owned())
+        }
+        _ => (format!("/console/edit?kind={kind:?}"), format!("New {noun}")),
+    };
     let row = |object: &Object| {
         let name = object.key().name;
         Row {
@@ -87,9 +93,10 @@ fn heading(kind: Kind) -> (&'static str, &'static [&'static str]) {
         Kind::ConnectorGroup => {
             ("Connectors in a group serve the same applications, for high availability.", &["Name", "Region"])
         }
-        Kind::Organisation => {
-            ("Users see these when they sign in.", &["Name in files", "Logo", "Help contact", "Organisation name"])
-        }
+        Kind::Organisation => (
+            "",
+            &["Name in files", "Logo", "Help contact", "Organisation name", "Device approval", "Password recovery"],
+        ),
         Kind::Region => ("", &["Name", "Latitude, longitude"]),
         Kind::Zone => ("Clients send DNS queries for these domains to brokers.", &["Domain", "Inaccessible names"]),
         Kind::WebApplication => (
@@ -105,7 +112,9 @@ fn heading(kind: Kind) -> (&'static str, &'static [&'static str]) {
 fn cells(object: &Object) -> Vec<String> {
     match object {
         Object::Organisation(own) => {
-            vec![if own.logo.is_empty() { "No" } else { "Yes" }.to_owned(), own.help.clone(), own.title().to_owned()]
+            let [logo, approval, recovery] = [!own.logo.is_empty(), own.approve_devices, own.password_recovery]
+                .map(|is_set| if is_set { "Yes" } else { "No" }.to_owned());
+            vec![logo, own.help.clone(), own.title().to_owned(), approval, recovery]
         }
         Object::Site(site) => vec![some_of(&site.resolvers)],
         Object::Workload(workload) => vec![workload.site.clone(), some_of(&workload.addresses)],

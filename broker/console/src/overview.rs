@@ -144,7 +144,8 @@ pub(super) async fn page(
         None => common(&visitor, &mut Searches::default()).await,
     };
     let (common, waiting) = (common.map_err(Refused::page)?, waiting(&requests));
-    let needs: Vec<&Need> = common.troubles.iter().chain(&waiting).chain(&common.mistakes).collect();
+    let unapproved = unapproved(&context);
+    let needs: Vec<&Need> = common.troubles.iter().chain(&waiting).chain(&unapproved).chain(&common.mistakes).collect();
     let title = match &needs[..] {
         [] => "No issues detected".to_owned(),
         [one] => one.title.clone(),
@@ -235,6 +236,16 @@ fn waiting(requests: &RequestList) -> Option<Need> {
         more => format!("{more} access requests are pending"),
     };
     Some(Need { title, detail: first.reason.clone(), link: "/console/requests".to_owned(), action: "Review" })
+}
+
+fn unapproved(context: &Context) -> Option<Need> {
+    let waiting = context.cluster.state().approval_queue().count();
+    (waiting > 0).then(|| Need {
+        title: format!("{} waiting for approval", count(waiting, "device")),
+        detail: "New devices have no access until you approve them.".to_owned(),
+        link: crate::devices::QUEUE_PATH.to_owned(),
+        action: "Review",
+    })
 }
 
 /// What brokers found wrong, each thing once.

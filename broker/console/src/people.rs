@@ -12,11 +12,14 @@ use selvedge_api::explain::{ReachableView, WhatCan};
 use selvedge_api::machines::{DeviceList, DeviceView, WorkloadList, WorkloadView};
 use selvedge_api::people::{UserList, UserView};
 use selvedge_broker_web::Context;
+use selvedge_domain::policy::Principal;
+use selvedge_domain::policy::access_map::Focus;
 use selvedge_domain::rows::User;
 use selvedge_domain::words::{self, span};
 use selvedge_domain::{Id, Permission};
 use serde::Deserialize;
 
+use super::access_map::AccessMap;
 use super::act::{Act, Acts};
 use super::audit::{Line, lines};
 use super::chart::Charts;
@@ -59,6 +62,7 @@ struct Person {
     applications: Vec<Reachable>,
     records: Vec<Line>,
     charts: Charts,
+    map: Option<AccessMap>,
 }
 
 /// Invites a provisioned user, or resets their account.
@@ -173,6 +177,12 @@ pub(super) async fn user(
     let managed = row.filter(|_| visitor.may(Permission::Manage));
     let account_link = managed.as_ref().and_then(|row| AccountLink::new(&applied, row, user));
     let is_editable = user.account.is_some() && managed.is_some_and(|row| applied.is_local_user(&row));
+    if is_editable && visitor.may(Permission::Own) && (user.owner || !user.pending) {
+        acts.push(match user.owner {
+            true => act("remove-owner", id.clone(), "Remove owner role", "Tokens that this user created stay valid."),
+            false => act("make-owner", id.clone(), "Make owner", crate::administrators::NEW_OWNER_WARNING),
+        });
+    }
     if is_editable {
         acts.push(act(
             "delete-user",
@@ -185,7 +195,11 @@ pub(super) async fn user(
         let acts = super::devices::acts(&visitor, device, &back);
         let login = device.login.as_deref().map_or("signed out".to_owned(), |who| format!("signed in as {who}"));
         let enrolled = When::new(device.enrolled_ms, now_ms);
-        let state = if device.disabled { "disabled, " } else { "" };
+        let state = match (device.disabled, device.unapproved) {
+            (true, _) => "disabled, ",
+            (false, true) => "waiting for approval, ",
+            (false, false) => "",
+        };
         Device {
             id: device.id.clone(),
             name: device.name.clone(),
@@ -223,6 +237,7 @@ pub(super) async fn user(
         frame = frame.action(link("/console/task", &[("task", "groups"), ("user", &name)]), "Change groups");
     }
     let page = Person {
+        map: user.id.parse().ok().map(|id| AccessMap::of(&context, Focus::Principal(Principal::User(id)))),
         is_editable,
         account_link,
         is_pending: user.pending,
@@ -291,6 +306,7 @@ pub(super) async fn workload(
         false => format!("{name} can use {}", count(applications.len(), "application")),
     };
     let page = Person {
+        map: id.parse().ok().map(|id| AccessMap::of(&context, Focus::Principal(Principal::Workload(id)))),
         is_editable: false,
         account_link: None,
         is_pending: false,

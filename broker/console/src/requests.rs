@@ -6,7 +6,7 @@ use askama::Template;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect, Response};
-use selvedge_api::requests::{AnswerRequest, NewRequest, RequestList, RequestView};
+use selvedge_api::requests::{AnswerRequest, NewRequest, RequestList, RequestView, Requestable, RequestableList};
 use selvedge_broker_web::Context;
 use selvedge_domain::words::span;
 use serde::de::IgnoredAny;
@@ -31,6 +31,9 @@ struct Page {
     /// All others.
     answered: Vec<Row>,
     is_person: bool,
+    /// What the visitor can request: single hosts, and wildcards or networks.
+    hosts: Vec<Requestable>,
+    ranges: Vec<Requestable>,
 }
 
 struct Row {
@@ -47,10 +50,15 @@ struct Row {
 }
 
 pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) -> Response {
-    let answer = match visitor.ask.own::<RequestList>("/api/v1/requests").await {
-        Ok(answer) => answer,
+    let answers = tokio::try_join!(
+        visitor.ask.own::<RequestList>("/api/v1/requests"),
+        visitor.ask.own::<RequestableList>("/api/v1/requests/available")
+    );
+    let (answer, available) = match answers {
+        Ok(answers) => answers,
         Err(refused) => return refused.page(),
     };
+    let (ranges, hosts) = available.applications.into_iter().partition(|it| it.is_range);
     let now_ms = context.cluster.now_ms();
     let (mut waiting, mut own, mut answered) = (Vec::new(), Vec::new(), Vec::new());
     for request in &answer.requests {
@@ -70,7 +78,7 @@ pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) 
     let mut frame = Frame::new(&visitor, PATH, title, "selvedge request list");
     // Only administrators may follow pages.
     frame.is_live = visitor.has_role;
-    show(StatusCode::OK, &Page { frame, waiting, own, answered, is_person: visitor.is_person })
+    show(StatusCode::OK, &Page { frame, waiting, own, answered, is_person: visitor.is_person, hosts, ranges })
 }
 
 impl Row {
@@ -131,13 +139,19 @@ pub(super) async fn answer(visitor: Visitor, Form(sent): Form<Answered>) -> Resp
 
 #[derive(Deserialize)]
 pub(super) struct Wanted {
+    /// Picked from the list.
+    #[serde(default)]
     target: String,
+    /// Typed: a host of a wildcard or network.
+    #[serde(default)]
+    other: String,
     reason: String,
     hours: u64,
 }
 
 /// Requests access for the visitor.
-pub(super) async fn request(visitor: Visitor, Form(Wanted { target, reason, hours }): Form<Wanted>) -> Response {
+pub(super) async fn request(visitor: Visitor, Form(Wanted { target, other, reason, hours }): Form<Wanted>) -> Response {
+    let target = if other.trim().is_empty() { target } else { other };
     let invalid = |why: &str| stopped(StatusCode::UNPROCESSABLE_ENTITY, "Invalid application", why);
     let target = match Target::parse(&target) {
         Ok(Target { port: None, .. }) => return invalid("Enter the application with its port, as host:port or a URL."),

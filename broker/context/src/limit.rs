@@ -46,6 +46,8 @@ pub enum Who {
     Renewals(Id),
     /// Sign-ins of a local user that do not count against their address prefix. Each is a row for ten minutes.
     SignIns(Id),
+    /// Mails to a user who has forgotten their password.
+    Recoveries(Id),
     /// New identities of a join rule.
     Joins(Id),
     /// Refused tokens from an address prefix: each gets an audit record.
@@ -72,7 +74,7 @@ impl Who {
             Self::Enrolments(_) => (5.0, 120.0),
             Self::ProviderLogouts(_) => (200.0, 10_000.0),
             Self::FailedLogouts(_) => (1.0 / 60.0, 10.0),
-            Self::Renewals(_) | Self::SignIns(_) => (1.0 / 600.0, 5.0),
+            Self::Renewals(_) | Self::SignIns(_) | Self::Recoveries(_) => (1.0 / 600.0, 5.0),
         }
     }
 }

@@ -51,6 +51,12 @@ pub trait Services: Send + Sync {
 
     /// Queues the warning, if the cluster has a mail server.
     fn mail(&self, warning: AccountWarning);
+
+    /// Returns true if the cluster has a mail server.
+    fn has_mail(&self) -> bool;
+
+    /// Queues the mail, if its address is valid.
+    fn mail_recovery(&self, mail: RecoveryMail);
 }
 
 /// Tells a user about a change to their account.
@@ -65,6 +71,18 @@ pub struct AccountWarning {
     pub lines: Vec<String>,
     /// The URL of the user's account page.
     pub account_url: String,
+}
+
+/// A link with which a user replaces a forgotten password.
+pub struct RecoveryMail {
+    /// The only recipient.
+    pub address: String,
+    /// The subject.
+    pub title: String,
+    /// The text.
+    pub lines: Vec<String>,
+    /// The link.
+    pub url: String,
 }
 
 impl IdentityContext {

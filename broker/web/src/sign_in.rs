@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::http::HeaderMap;
 use futures::future::BoxFuture;
-use selvedge_broker_identity::{AccountWarning, ClientSetup, Services};
+use selvedge_broker_identity::{AccountWarning, ClientSetup, RecoveryMail, Services};
 use selvedge_broker_jobs::JobsContext;
 use selvedge_broker_jobs::notify::{self, Address, Link, Message};
 
@@ -26,6 +26,19 @@ impl Services for SignInServices {
         Box::pin(download::client_setup(&self.0, headers))
     }
 
+    fn has_mail(&self) -> bool {
+        notify::has_mail(&self.0.cluster.state())
+    }
+
+    fn mail_recovery(&self, RecoveryMail { address, title, lines, url }: RecoveryMail) {
+        let Ok(address) = address.parse::<Address>() else { return };
+        let message =
+            Message { title, lines, link: Some(Link { label: "Choose a new password", url }), ..Message::default() };
+        if let Err(error) = notify::mail(&self.0, vec![(address, message)]) {
+            tracing::warn!(%error, "cannot queue mail about a forgotten password");
+        }
+    }
+
     fn mail(&self, AccountWarning { user, invited_as, title, lines, account_url }: AccountWarning) {
         if !notify::has_mail(&self.0.cluster.state()) {
             return;
@@ -36,7 +49,7 @@ impl Services for SignInServices {
         let addresses: BTreeSet<Address> = addresses.into_iter().flatten().collect();
         let mails = addresses.into_iter().map(|address| (address, message.clone())).collect();
         if let Err(error) = notify::mail(&self.0, mails) {
-            tracing::warn!(%error, "cannot queue mail about a changed passkey");
+            tracing::warn!(%error, "cannot queue mail about a changed account");
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::command::people::keys::Kind;
 #[cfg(feature = "broker")]
 pub(super) fn install() {
     let service = Service::of(Kind::Portal);
-    if !has_systemd() || service.config().exists() || identity_path(&service.state()).exists() {
+    if service.config().exists() || identity_path(&service.state()).exists() {
         return;
     }
     let start = || -> anyhow::Result<bool> {
@@ -24,7 +24,9 @@ pub(super) fn install() {
     };
     if let Err(error) = start() {
         // Lets the next run try again.
-        let _ = service.disable().and_then(|()| run(&["systemctl", "stop", "selvedge-portal.service"]));
+        if has_systemd() {
+            let _ = service.disable().and_then(|()| run(&["systemctl", "stop", "selvedge-portal.service"]));
+        }
         let _ = std::fs::remove_file(service.config());
         crate::command::warn(format_args!(
             "warning: the built-in portal is not running: {}",

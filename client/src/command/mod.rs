@@ -574,12 +574,16 @@ async fn login(args: Login, context: Option<&str>) -> anyhow::Result<ExitCode> {
     if output::is_json() {
         output::json(&json!({
             "user": login.user_name, "directory": login.directory, "expires_ms": login.expires_ms,
-            "new_device": is_new_device, "state": state_dir.display().to_string(),
+            "new_device": is_new_device, "awaits_approval": login.awaits_approval,
+            "state": state_dir.display().to_string(),
         }))?;
     } else {
         let new = if is_new_device { "; this device is now enrolled" } else { "" };
         let until = output::moment(login.expires_ms);
         output::line(output::clean(&format!("signed in as {} until {until}{new}", login.user_name)))?;
+        if login.awaits_approval {
+            output::line("this device is waiting for an administrator's approval, and has no access until then")?;
+        }
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -116,7 +116,7 @@ fn is_measured(body: &Body) -> bool {
         // One pass over the rows of the brokers, of one portal group or of one user.
         RegisterClient(_) | PutBroker(_) | Revoke(_) | PutSealingKey(_) | ShareSecretKey(_) | ChangeCa(_)
         | ShareChallenge(_) | LogOutBrowser(_) | Disable(_) | RequestAccess(_) | AnswerAccess(_) | AddPhone(_)
-        | ChangePasskeys(_) | RevokePortalToken(_) => false,
+        | ChangePasskeys(_) | ChangePassword(_) | ApproveDevice(_) | RevokePortalToken(_) => false,
         // A few rows, and the binding of a new workload that `CreateEnrolKey` measures.
         Readmit(_) | CreatePortalToken(_) => false,
         #[cfg(feature = "next")]

@@ -36,6 +36,7 @@ fn listing(table: Table) -> Option<(&'static str, &'static [&'static str])> {
         T::Group => ("group", &["display_name", "external_id", "users", "expires"]),
         T::User => ("user", &["user_name", "attributes", "expires_ms", "membership_ends"]),
         T::Connector => ("connector", &["group"]),
+        T::Organisation => ("Organisation", &["approve_devices", "password_recovery"]),
         // Their restrictions are replayed. Rotations and new memberships are listed separately.
         T::Account | T::Agent | T::Bar | T::Ca | T::Device | T::Gateway | T::Members | T::Portal | T::Workload => {
             return None;
@@ -51,7 +52,7 @@ fn listing(table: Table) -> Option<(&'static str, &'static [&'static str])> {
         T::Address | T::Channel | T::Client | T::ClientOutcomes | T::Cluster | T::Cursor | T::Idempotency => {
             return None;
         }
-        T::LostIds | T::Managed | T::OpenAlert | T::Organisation | T::Receiver | T::Region | T::Revision => {
+        T::LostIds | T::Managed | T::OpenAlert | T::Receiver | T::Region | T::Revision => {
             return None;
         }
         T::Secret | T::SecretKey | T::UpdatePlan | T::WebCertificate => return None,

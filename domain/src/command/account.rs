@@ -80,7 +80,7 @@ pub struct ChangeUser {
     #[prost(message, required, tag = "1")]
     pub user: Id,
     /// What to change.
-    #[prost(oneof = "UserChange", tags = "2, 3, 4, 5, 6")]
+    #[prost(oneof = "UserChange", tags = "2, 3, 4, 5, 6, 7")]
     pub change: Option<UserChange>,
 }
 
@@ -102,6 +102,9 @@ pub enum UserChange {
     /// Changes the user's names. A new user name voids a pending invitation, which went to the old one.
     #[prost(message, tag = "6")]
     Rename(UserNames),
+    /// Gives or removes the role `owner`. The user keeps their passkeys and password.
+    #[prost(bool, tag = "7")]
+    Owner(bool),
 }
 
 /// New names of a local user. Those that are missing stay as they are.
@@ -166,6 +169,20 @@ pub struct UseAccount {
     /// Index of the passkey that has signed.
     #[prost(uint32, tag = "5")]
     pub passkey: u32,
+}
+
+/// See [`Body::ChangePassword`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct ChangePassword {
+    /// Whose password it is.
+    #[prost(message, required, tag = "1")]
+    pub user: LocalUser,
+    /// The new password's hash and the unchanged seed of the one-time passwords, sealed.
+    #[prost(message, required, tag = "2")]
+    pub password: Sealed,
+    /// The address whose mail the user has shown instead of the old password.
+    #[prost(string, optional, tag = "3")]
+    pub recovered_by: Option<String>,
 }
 
 /// See [`Body::ChangePasskeys`].

@@ -303,6 +303,12 @@ pub enum Body {
     /// The audit log has the gains and losses of access up to the history's record with this number.
     #[prost(uint64, tag = "202")]
     MarkAudited(u64),
+    /// Approves a device.
+    #[prost(message, tag = "203")]
+    ApproveDevice(crate::Id),
+    /// Replaces a local user's password, and signs them out everywhere.
+    #[prost(message, tag = "204")]
+    ChangePassword(ChangePassword),
     /// Renames an administrator token.
     #[cfg(feature = "next")]
     #[prost(message, tag = "1000")]
@@ -331,6 +337,8 @@ impl Body {
             #[cfg(feature = "next")]
             Self::RenameToken(_) => 6,
             Self::SetAutopilot(_) | Self::GrantOffline(_) | Self::MarkAudited(_) => 5,
+            Self::ApproveDevice(_) | Self::ChangePassword(_) => 5,
+            Self::ChangeUser(ChangeUser { change: Some(UserChange::Owner(_)), .. }) => 5,
             Self::SetLimit(set) if set.limit >= crate::limits::Limit::HistoryDays as i32 => 5,
             Self::Apply(apply)
                 if apply.puts.iter().flat_map(|put| &put.object).any(crate::spec::Object::needs_version_5) =>

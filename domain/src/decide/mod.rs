@@ -35,13 +35,13 @@ pub(crate) use cluster::remember::Memory;
 use cluster::remember::forget_all;
 use cluster::{ca, checkpoint, epoch, forget, rewind, secret, theft, web_certificate};
 use machines::{
-    agent, availability, delete, enrol, ephemeral, offline, phone, posture, readmission, retire, session, sighting,
-    update,
+    agent, availability, delete, device_approval, enrol, ephemeral, offline, phone, posture, readmission, retire,
+    session, sighting, update,
 };
 pub use people::login::REFRESH_TOKEN;
 use people::{
     access, account, bar, end_date, group, invitation_mail, invitations, leaver, local, login, maker, passkey,
-    portal_token, provider_logout, sign_out, sync, user,
+    password, portal_token, provider_logout, sign_out, sync, user,
 };
 pub use policy::publish::Publication;
 use policy::{address, apply, approval, portal, publish};
@@ -642,6 +642,8 @@ fn dispatch(draft: &mut Draft, body: &Body) -> Result<(), Rejected> {
         Body::GrantOffline(grant) => offline::grant(draft, &grant.connectors),
         Body::CutSessions(cut) => session::cut(draft, cut),
         Body::ChangePasskeys(change) => passkey::change(draft, change),
+        Body::ChangePassword(change) => password::change(draft, change),
+        Body::ApproveDevice(id) => device_approval::approve(draft, *id),
         Body::UseAccount(used) => account::record_use(draft, used),
         Body::RecordMail(mail) => invitation_mail::record(draft, mail),
         Body::ChangeCa(change) => ca::change(draft, change),

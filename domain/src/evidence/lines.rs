@@ -95,7 +95,7 @@ fn take_change(change: &SavedChange, at: Id, state: &State, beyond: &mut Beyond,
         (action, Some(("user", which))) if let Ok(user) = which.parse() => match action {
             "user.disable" if !by_directory => people.user_disabled(at, user),
             "user.delete" | "user.disable" => people.user_removed(at, user),
-            "user.reset" | "passkey.remove" => people.user_reset(at, user),
+            "user.reset" | "passkey.remove" | "password.change" | "password.recover" => people.user_reset(at, user),
             _ => {}
         },
         ("device.disable", Some(("device", which))) => {

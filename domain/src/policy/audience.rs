@@ -56,6 +56,13 @@ impl Edits {
         true
     }
 
+    /// Administrators' deny rules that an approval can lift, for [`Self::concern`].
+    pub(crate) fn denies_with_approvals(state: &State) -> Self {
+        let by_administrators = state.rows::<Policy>().filter(|row| row.scope.is_none()).map(Loaded::new);
+        let denies = by_administrators.filter(|it| it.reads_approvals() && it.forbids());
+        Self { policies: denies.map(|it| it.row).collect(), ..Self::default() }
+    }
+
     /// Returns true if no event was about a policy or segment.
     pub fn is_empty(&self) -> bool {
         self.policies.is_empty() && self.segments.is_empty() && self.awaited.is_empty()

@@ -99,6 +99,8 @@ pub enum Reason {
     PrincipalRevoked,
     /// The device that the principal uses is revoked, disabled or unknown.
     DeviceRevoked,
+    /// The device is waiting for approval. Explanations report this as `device_revoked`.
+    DeviceUnapproved,
     /// The principal or its device is quarantined after a restore.
     Restored,
     /// The current policies are still being loaded.
@@ -126,6 +128,7 @@ impl Reason {
             Self::PrincipalInactive => "principal_inactive",
             Self::PrincipalRevoked => "principal_revoked",
             Self::DeviceRevoked => "device_revoked",
+            Self::DeviceUnapproved => "device_unapproved",
             Self::Restored => "restored",
             Self::Stale => "stale",
             Self::Unanswerable { .. } => "unanswerable",
@@ -148,6 +151,7 @@ impl std::fmt::Display for Reason {
             Self::PrincipalInactive => f.write_str("the user is not active"),
             Self::PrincipalRevoked => f.write_str("the workload or device is revoked"),
             Self::DeviceRevoked => f.write_str("the device is revoked, disabled or unknown"),
+            Self::DeviceUnapproved => f.write_str("the device is waiting for an administrator's approval"),
             Self::Restored => f.write_str("quarantined after a restore, and not released yet"),
             Self::Stale => f.write_str("the current policies are still being loaded"),
             Self::Unanswerable { message } => write!(f, "the request could not be evaluated: {message}"),
@@ -385,7 +389,8 @@ impl Subject {
             }
             Principal::Device(id) => {
                 let device: rows::Device = state.by_id(id)?;
-                let barred = (device.revoked || device.disabled).then_some(Reason::PrincipalRevoked);
+                let barred =
+                    (device.revoked || device.disabled || device.unapproved).then_some(Reason::PrincipalRevoked);
                 let barred = barred.or_else(|| held(id, device.vouched_epoch));
                 Some((subject("Device", id, device.name, Vec::new()), barred))
             }
@@ -424,6 +429,7 @@ impl Subject {
         let Some(id) = context.device else { return Ok(subject) };
         match state.by_id::<rows::Device>(id).filter(|device| !device.revoked && !device.disabled) {
             None => Err(Reason::DeviceRevoked),
+            Some(device) if device.unapproved => Err(Reason::DeviceUnapproved),
             Some(device) if state.is_held(id, device.vouched_epoch) => Err(Reason::Restored),
             Some(device) => subject.on_device(state, &device),
         }

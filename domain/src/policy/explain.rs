@@ -244,9 +244,11 @@ pub(super) fn explained(
             explanation.message += &format!(", unless it is the same server as {names}");
         }
     }
-    if matches!(explanation.reason, Reason::ApplicationDisabled | Reason::NotForPhones) {
-        // Released programs cannot read the new codes.
-        explanation.reason = Reason::NoPermit;
+    // Released programs cannot read the new codes.
+    match explanation.reason {
+        Reason::ApplicationDisabled | Reason::NotForPhones => explanation.reason = Reason::NoPermit,
+        Reason::DeviceUnapproved => explanation.reason = Reason::DeviceRevoked,
+        _ => {}
     }
     explanation.policies = traced.into_iter().map(|traced| traced.trace).collect();
     explanation
@@ -542,6 +544,7 @@ fn change(explanation: &Explanation, subject: Option<&Subject>, traced: &[Traced
             _ => format!("release `{}` from quarantine", subject?.name),
         }),
         Reason::DeviceRevoked => Some("enrol the device again".into()),
+        Reason::DeviceUnapproved => Some("approve the device with `selvedge device approve`".into()),
         Reason::PolicyError { policy, .. } => Some(format!("correct policy `{}`", policy.name)),
         Reason::Forbidden { .. } | Reason::NoPermit => policy_changes(explanation, subject?, traced),
     }

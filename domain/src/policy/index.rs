@@ -404,6 +404,20 @@ impl Loaded {
         self.body.get_or_init(|| Body::load(&self.row)).as_ref()
     }
 
+    /// Returns true if it reads the age of an approval.
+    pub fn reads_approvals(&self) -> bool {
+        self.tags.approvals
+    }
+
+    /// Returns true if more than [`Self::principals`] and [`Self::resources`] decides whether it applies.
+    pub fn has_conditions(&self) -> bool {
+        let Ok(template) = serde_json::from_str::<Value>(&self.row.template) else { return true };
+        let is_scope =
+            |it| ["principal", "resource"].iter().any(|variable| alternatives(&self.row, variable, it).is_some());
+        let mut clauses = template["conditions"].as_array().into_iter().flatten();
+        !clauses.all(|clause| clause["kind"] == "when" && conjuncts(&clause["body"]).into_iter().all(is_scope))
+    }
+
     /// What the principal must be or belong to: one of these.
     pub fn principals(&self) -> &[Scope] {
         &self.scopes[0]

@@ -13,6 +13,7 @@
 //!
 //! This module does not know where the state, the time or the facts of the context come from.
 
+pub mod access_map;
 mod audience;
 #[cfg(test)]
 mod audience_tests;

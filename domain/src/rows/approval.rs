@@ -69,14 +69,22 @@ pub struct AccessRequest {
     /// Why, in their words.
     #[prost(string, tag = "12")]
     pub comment: String,
+    /// Answered by a team lead who could not answer otherwise. Since version 5.
+    #[prost(bool, tag = "13")]
+    pub by_lead: bool,
 }
 
 by_id!(AccessRequest, Table::AccessRequest, |r| {
     let owners = [r.user, r.segment].into_iter().flatten();
-    owners.map(|owner| IndexKey::Shared(Shared::Owner(owner), r.id())).collect()
+    let by_lead = (r.by_lead && r.answer() == Answer::Approved).then(AccessRequest::approved_by_leads);
+    owners.map(Shared::Owner).chain(by_lead).map(|shared| IndexKey::Shared(shared, r.id())).collect()
 });
 
 impl AccessRequest {
+    pub(crate) fn approved_by_leads() -> Shared {
+        Shared::Awaited("lead".to_owned(), String::new())
+    }
+
     /// Returns true while the request approves access.
     pub fn is_in_force(&self, now_ms: u64) -> bool {
         self.answer() == Answer::Approved && self.until_ms > now_ms

@@ -37,14 +37,31 @@ pub struct Device {
     /// Set for a phone, whose `key_sha256` is that of its WireGuard key. Since version 4.
     #[prost(message, optional, tag = "10")]
     pub phone: Option<Phone>,
+    /// Its user can sign in, but reaches nothing until an administrator approves it. Since version 5.
+    #[prost(bool, tag = "11")]
+    pub unapproved: bool,
 }
 by_id!(Device, Table::Device, |r| {
     let mut keys = vec![IndexKey::Shared(Shared::Owner(r.user.unwrap_or_default()), r.id())];
     if r.phone.is_some() {
         keys.push(IndexKey::secret(&r.key_sha256));
     }
+    if r.awaits_approval() {
+        keys.push(IndexKey::Shared(Device::approval_queue(), r.id()));
+    }
     keys
 });
+
+impl Device {
+    /// Returns true if it is in the queue for approval.
+    pub fn awaits_approval(&self) -> bool {
+        self.unapproved && !self.revoked && !self.disabled
+    }
+
+    pub(crate) fn approval_queue() -> Shared {
+        Shared::Awaited("approval".to_owned(), String::new())
+    }
+}
 
 /// A workload: an application that is a principal of its own.
 #[derive(Clone, PartialEq, prost::Message)]

@@ -29,6 +29,16 @@ pub struct Branding {
 }
 
 impl State {
+    /// Returns true if devices that users enrol need an administrator's approval.
+    pub fn approves_devices(&self) -> bool {
+        self.rows::<Organisation>().any(|row| row.spec.approve_devices)
+    }
+
+    /// Returns true if users may replace a forgotten password by mail.
+    pub fn allows_password_recovery(&self) -> bool {
+        self.rows::<Organisation>().any(|row| row.spec.password_recovery)
+    }
+
     /// The organisation's branding, if an administrator has set it.
     pub fn organisation(&self) -> Option<Branding> {
         let spec = self.rows::<Organisation>().next()?.spec;

@@ -5,7 +5,8 @@ use utoipa::ToSchema;
 
 use super::is_default;
 
-/// What users see of the organisation on sign-in pages and in invitations. A cluster has at most one.
+/// What users see of the organisation on sign-in pages and in invitations, and its rules for devices and accounts. A
+/// cluster has at most one.
 #[derive(Clone, PartialEq, Serialize, Deserialize, ToSchema, prost::Message)]
 #[serde(deny_unknown_fields)]
 pub struct Organisation {
@@ -24,6 +25,14 @@ pub struct Organisation {
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(string, tag = "4")]
     pub logo: String,
+    /// Devices and phones that users enrol by signing in get no access until an administrator approves them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(bool, tag = "5")]
+    pub approve_devices: bool,
+    /// Local users without a role can replace a forgotten password, with a mailed link and their authenticator app.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(bool, tag = "6")]
+    pub password_recovery: bool,
 }
 
 impl Organisation {

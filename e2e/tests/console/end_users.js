@@ -1,7 +1,6 @@
 // An administrator sets the branding; a user accepts an invitation on a phone, and manages their account.
 const assert = require('node:assert/strict');
-const { createHmac } = require('node:crypto');
-const { run } = require('./script');
+const { code, run } = require('./script');
 
 const IPHONE = 'Mozilla/5.0 (iPhone; CPU iPhone OS 18_1 like Mac OS X) AppleWebKit/605.1.15 Mobile/15E148';
 const CONFIRM = 'Confirm with an existing passkey';
@@ -23,15 +22,6 @@ async function authenticators(page) {
     for (const credential of passkeys) await devtools.send('WebAuthn.addCredential', { ...current, credential });
     return credentials;
   };
-}
-
-/** An authenticator app's code, `ahead` time steps from now. */
-function code(seed, ahead) {
-  const bits = [...seed].map((letter) => 'ABCDEFGHIJKLMNOPQRSTUVWXYZ234567'.indexOf(letter).toString(2).padStart(5, '0')).join('');
-  const step = Buffer.alloc(8);
-  step.writeUInt32BE(Math.floor(Date.now() / 30_000) + ahead, 4);
-  const tag = createHmac('sha1', Buffer.from(bits.match(/.{8}/g).map((byte) => parseInt(byte, 2)))).update(step).digest();
-  return String((tag.readUInt32BE(tag[19] & 15) & 0x7fffffff) % 1e6).padStart(6, '0');
 }
 
 async function assertCookieIsNotEnough(page) {

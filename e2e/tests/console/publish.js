@@ -21,6 +21,15 @@ run(async ({ page, open, go, field, check }) => {
   await open('/browser-access');
   await page.getByText('wiki.example.com').first().waitFor();
 
+  await open('/applications?name=git');
+  await go('link', 'Enable browser access');
+  await field('Public host name').fill('git.example.com');
+  await check('browser-access-form');
+  await go('button', 'Review change');
+  await go('button', 'Apply');
+  await open('/applications?name=git');
+  await page.getByRole('link', { name: /^https:\/\/git\.example\.com/ }).waitFor();
+
   await open('/connectors');
   await go('link', 'Add a portal');
   await field('Portal group').fill('built-in');

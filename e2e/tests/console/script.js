@@ -1,6 +1,7 @@
 // What the scripts of `Deployment::browser_script` share.
 // Usage: SCRIPT CHROMIUM ORIGIN OWNER_TOKEN DIR [ARGUMENT...]
 const assert = require('node:assert/strict');
+const { createHmac } = require('node:crypto');
 const { createInterface } = require('node:readline');
 const { chromium } = require('playwright-core');
 const { DESKTOP, flaws, look } = require('./looks');
@@ -26,6 +27,15 @@ function actionsOn(page) {
       await follow(link);
     },
   };
+}
+
+/** An authenticator app's code, `ahead` time steps from now. */
+function code(seed, ahead) {
+  const bits = [...seed].map((letter) => 'ABCDEFGHIJKLMNOPQRSTUVWXYZ234567'.indexOf(letter).toString(2).padStart(5, '0')).join('');
+  const step = Buffer.alloc(8);
+  step.writeUInt32BE(Math.floor(Date.now() / 30_000) + ahead, 4);
+  const tag = createHmac('sha1', Buffer.from(bits.match(/.{8}/g).map((byte) => parseInt(byte, 2)))).update(step).digest();
+  return String((tag.readUInt32BE(tag[19] & 15) & 0x7fffffff) % 1e6).padStart(6, '0');
 }
 
 /** Signs in as the owner, in a browser context with these options, and runs `steps`. */
@@ -61,4 +71,4 @@ async function run(steps, options = {}) {
   }
 }
 
-module.exports = { actionsOn, run };
+module.exports = { actionsOn, code, run };

@@ -30,6 +30,15 @@ async function delegate(owner) {
   return invitation;
 }
 
+async function accept(page, invitation) {
+  const devtools = await page.context().newCDPSession(page);
+  await devtools.send('WebAuthn.enable');
+  const options = { protocol: 'ctap2', transport: 'internal', hasResidentKey: true, hasUserVerification: true, isUserVerified: true };
+  await devtools.send('WebAuthn.addVirtualAuthenticator', { options });
+  await page.goto(invitation);
+  await actionsOn(page).go('button', 'Create a passkey');
+}
+
 run(async (owner) => {
   const invitation = await delegate(owner);
   const page = await owner.newPage();
@@ -41,12 +50,7 @@ run(async (owner) => {
     await lead.check(`lead-${name}`);
   }
 
-  const devtools = await page.context().newCDPSession(page);
-  await devtools.send('WebAuthn.enable');
-  const options = { protocol: 'ctap2', transport: 'internal', hasResidentKey: true, hasUserVerification: true, isUserVerified: true };
-  await devtools.send('WebAuthn.addVirtualAuthenticator', { options });
-  await page.goto(invitation);
-  await go('button', 'Create a passkey');
+  await accept(page, invitation);
   await page.locator('a[href="/console"]').click();
   await page.waitForURL(/team$/);
   await expect('empty', /first application/);
@@ -74,6 +78,20 @@ run(async (owner) => {
   await expect('application', /finance may use ledger[^]*1 user can reach/);
   await menu('Audit log');
   await expect('audit', /ann.*ledger/);
+
+  const bob = await owner.newPage();
+  await accept(bob, await owner.outside('let bob request'));
+  await actionsOn(bob).go('link', 'your account page');
+  await actionsOn(bob).go('link', 'Request access');
+  assert.deepEqual(await bob.locator('select option').allInnerTexts(), [`ledger (ledger.pay.internal:${owner.args[0]})`]);
+  await bob.getByLabel('Reason').fill('An invoice is disputed');
+  await owner.check('request-picked', bob);
+  await actionsOn(bob).go('button', 'Request access');
+  await menu('Requests');
+  await expect('request', /bob requests access to ledger/);
+  await go('button', 'Approve');
+  await bob.reload();
+  assert.match(await bob.locator('h1').innerText(), /approved by lea/);
 
   await menu('Your applications');
   await go('link', 'ledger');

@@ -60,3 +60,28 @@ fn an_invited_user_finds_their_applications_and_manages_passkeys_in_a_browser() 
     mail.wait_for("ann@test.example", "\"Spare <key>\" was added");
     mail.wait_for("ann@test.example", "\"First passkey\" was removed");
 }
+
+#[test]
+#[ignore = "interop"]
+fn users_change_and_recover_passwords_and_one_becomes_an_owner_in_a_browser() {
+    let deployment = Deployment::start(binary(), 1);
+    let mail = MailServer::start();
+    deployment.apply_lines(&mail.channel_yaml());
+    deployment.browser_script("accounts.js", &[]).run(|request: &str| match request.split_once(' ') {
+        Some(("invite", user)) => {
+            deployment.json(&["user", "create", user, "--no-mail", "--json"])["invitation"].as_str().unwrap().to_owned()
+        }
+        _ => {
+            let body = mail.wait_for("bob@example.com", "/login/recover?code=").body;
+            body.split_whitespace().find(|word| word.starts_with("https://")).unwrap().to_owned()
+        }
+    });
+    for user in ["ann@example.com", "bob@example.com"] {
+        mail.wait_for(user, "Your password was changed");
+    }
+    for action in ["password.change", "password.forgot", "password.recover", "user.make_owner"] {
+        deployment.wait_until_it_says("audit query --kind admin.change --json", action);
+    }
+    deployment.ok(&["user", "owner", "ann@example.com", "--remove"]);
+    assert_eq!(deployment.json(&["user", "show", "ann@example.com", "--json"])["account"], "password");
+}

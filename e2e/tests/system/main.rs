@@ -14,6 +14,7 @@ mod client_page;
 mod coexistence;
 mod copies;
 mod datagrams;
+mod device_approval;
 mod devices;
 mod dialling;
 mod drain;

@@ -27,6 +27,12 @@ fn a_team_lead_is_appointed_and_manages_an_application_in_a_browser() {
                 deployment.ok(&["app", "create", "secret", &format!("secret.internal:{port}"), "--user", "ann"]);
                 deployment.connector("connector", &hosts);
             }
+            "let bob request" => {
+                let invited = deployment.json(&["user", "create", "bob", "--json"]);
+                let rule = "{users: [bob], segments: [ledger], when: {approved_within: 8h}}";
+                deployment.apply_lines(&format!("{{kind: Policy, name: on-request, allow: {rule}}}"));
+                return invited["invitation"].as_str().unwrap().to_owned();
+            }
             "connect" => {
                 deployment.wait_until_it_says("explain --user ann ledger", "responds to health checks");
                 let ann = deployment.client("laptop", "ann");

@@ -112,3 +112,38 @@ pub struct Mark {
     /// What it is about, such as `Policy/sales` or `connector/1-42`; empty if it concerns everything.
     pub about: Vec<String>,
 }
+
+/// The period of a ranking.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct TopQuery {
+    /// `day`, `week` (default) or `month`; extended to whole days in UTC.
+    #[serde(default)]
+    #[param(inline, required = false)]
+    pub period: Period,
+}
+
+/// The users and applications with the most traffic. A session counts when it ends.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Top {
+    /// The start of the first day that counts: cluster time in milliseconds.
+    pub from_ms: u64,
+    /// The first ten users and workloads.
+    pub users: Vec<Traffic>,
+    /// The first ten applications.
+    pub applications: Vec<Traffic>,
+    /// Brokers whose counts are missing or not up to date.
+    pub missing: Vec<String>,
+}
+
+/// The traffic of a user, workload or application.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Traffic {
+    /// `user/1-42`, `workload/1-43` or `application/1-44`.
+    pub id: String,
+    /// The current name; null if it was deleted.
+    pub name: Option<String>,
+    /// In both directions.
+    pub bytes: u64,
+}

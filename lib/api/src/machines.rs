@@ -51,6 +51,9 @@ pub struct DeviceView {
     pub disabled: bool,
     /// True if quarantined after a restore and not yet released.
     pub held: bool,
+    /// True until an administrator approves it.
+    #[serde(default)]
+    pub unapproved: bool,
     /// `userName` of the signed-in user; null if there is none.
     pub login: Option<String>,
     /// When the sign-in ends: cluster time in milliseconds.
@@ -75,6 +78,14 @@ impl DeviceView {
     pub fn phone_problem(&self) -> Option<&'static str> {
         self.phone.as_ref().filter(|_| !self.revoked && !self.disabled && !self.held)?.problem()
     }
+}
+
+/// A device to approve.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ApproveDevice {
+    /// Its unique name, or ID.
+    pub device: String,
 }
 
 /// Devices.

@@ -241,6 +241,16 @@ pub struct WhichLocalUser {
     pub user: String,
 }
 
+/// Gives a local user the role `owner`, or removes it.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct UserOwner {
+    /// `userName` or ID.
+    pub user: String,
+    /// Whether they are an owner from now on.
+    pub owner: bool,
+}
+
 /// A new invitation.
 #[derive(Clone, Serialize, Deserialize, ToSchema)]
 pub struct Invited {

@@ -1,7 +1,7 @@
 //! Publishing an application to browsers in one step, for the CLI and the console.
 
 use selvedge_domain::name::Host;
-use selvedge_domain::spec::{Object, PortalGroup, WebApplication};
+use selvedge_domain::spec::{Object, PortalGroup, Segment, WebApplication};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -56,6 +56,13 @@ impl Publication {
         let Ok(Host::Name(hostname)) = Host::parse(&application.hostname) else {
             return Err("the public name must be only a host name, such as `wiki.example.com`".to_owned());
         };
+        let replaces_other = |object: &Object| {
+            matches!(object, Object::WebApplication(web)
+                if web.name.eq_ignore_ascii_case(&application.name) && !web.segment.eq_ignore_ascii_case(&application.segment))
+        };
+        if existing.iter().any(replaces_other) {
+            return Err(format!("the web application `{}` belongs to another application", application.name));
+        }
         let (group, is_new) = choose_group(&application.portal_group, existing, portals.built_in.as_ref())?;
         let built_in = portals.built_in.as_ref().filter(|portal| portal.group.eq_ignore_ascii_case(&group.name));
         let mut notes = vec![format!(
@@ -87,6 +94,32 @@ impl Publication {
         let mut objects = vec![Object::WebApplication(application.into())];
         objects.extend(is_new.then_some(Object::PortalGroup(group)));
         Ok(Self { objects, notes })
+    }
+}
+
+/// The web application that gives browsers an existing application under a public name.
+///
+/// If the application has several ports, it is that of HTTPS or else of HTTP; the broker refuses other ambiguities.
+pub fn for_browsers(segment: &Segment, hostname: &str, existing: &[Object]) -> WebApplication {
+    let published = existing.iter().find_map(|object| match object {
+        Object::WebApplication(web) if web.segment == segment.name && web.hostname.eq_ignore_ascii_case(hostname) => {
+            Some(web)
+        }
+        _ => None,
+    });
+    if let Some(web) = published {
+        return WebApplication::clone(web);
+    }
+    let is_taken = existing
+        .iter()
+        .any(|it| matches!(it, Object::WebApplication(web) if web.name.eq_ignore_ascii_case(&segment.name)));
+    let usual_port = [443, 80].into_iter().find(|port: &u32| segment.tcp.contains(&port.to_string()));
+    WebApplication {
+        name: if is_taken { hostname } else { &segment.name }.to_owned(),
+        segment: segment.name.clone(),
+        hostname: hostname.to_owned(),
+        port: usual_port.filter(|_| segment.tcp.len() > 1).unwrap_or(0),
+        ..WebApplication::default()
     }
 }
 

@@ -84,3 +84,23 @@ pub struct AnswerRequest {
     #[serde(default)]
     pub comment: String,
 }
+
+/// What the caller can request access to.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct RequestableList {
+    /// By name, at most 1,000.
+    pub applications: Vec<Requestable>,
+}
+
+list!(RequestableList, applications, Requestable);
+
+/// A host that the caller could reach with an approval.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Requestable {
+    /// Name of its application.
+    pub segment: String,
+    /// The `target` of a request, as `host:port`.
+    pub target: String,
+    /// The host is a wildcard or a network, and a request must name one host of it.
+    pub is_range: bool,
+}

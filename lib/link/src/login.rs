@@ -238,6 +238,9 @@ pub struct Finished {
     pub directory: String,
     /// When the login ends, in milliseconds of Unix time.
     pub expires_ms: u64,
+    /// The device reaches nothing until an administrator approves it.
+    #[serde(default)]
+    pub awaits_approval: bool,
     /// The grant of an enrolled device.
     #[serde(default)]
     pub grant: Option<String>,

@@ -6,6 +6,7 @@
 //! | --- | --- |
 //! | `progress` | [`Progress`] |
 //! | `counts`, slot, subject | [`Counts`] |
+//! | `traffic`, day, principal or `application/ID` | bytes |
 //! | `change` or `incident`, time, text | [`Mark`] |
 //! | `use`, principal, `application/ID/name`; and `use`, `application/ID`, principal | [`LastUse`] |
 //! | `use`, principal, application's name | [`LastUse`], written only by earlier releases |
@@ -70,6 +71,11 @@ impl Store {
             let key = at("counts", slot_ms) + &subject;
             counts.add(&self.read(&key)?);
             rows.push((key, json!(counts)));
+        }
+        for ((day_ms, subject), bytes) in tally.traffic {
+            let key = at("traffic", day_ms) + &subject;
+            let sum = bytes.saturating_add(self.read(&key)?);
+            rows.push((key, json!(sum)));
         }
         for ((subject, other), last) in tally.uses {
             let key = format!("use\n{subject}\n{other}");
@@ -146,6 +152,17 @@ impl Store {
         Ok(sum)
     }
 
+    /// The bytes of each principal and application, in the days that begin at or after a time.
+    pub fn traffic(&self, from_ms: u64) -> Result<BTreeMap<String, u64>, Error> {
+        let mut sums = BTreeMap::<String, u64>::new();
+        self.each(at("traffic", from_ms)..at("traffic", u64::MAX), |key, bytes: u64| {
+            let sum = sums.entry(String::from_utf8_lossy(key).split('\n').skip(2).collect()).or_default();
+            *sum = sum.saturating_add(bytes);
+            true
+        })?;
+        Ok(sums)
+    }
+
     /// The first changes and incidents in a span of time.
     pub fn marks(&self, span_ms: Range<u64>, is_wanted: impl Fn(&Mark) -> bool) -> Result<Vec<Mark>, Error> {
         let mut marks = Vec::new();
@@ -217,7 +234,7 @@ impl Store {
 
     /// Deletes old counts and marks, and those of these rows that are still old.
     pub(super) fn expire(&self, now_ms: u64, keys: Vec<String>) -> Result<(), Error> {
-        for kind in ["counts", "change", "incident"] {
+        for kind in ["counts", "traffic", "change", "incident"] {
             self.0.delete_range(at(kind, 0).as_bytes(), at(kind, now_ms.saturating_sub(COUNTS_KEPT_MS)).as_bytes())?;
         }
         let oldest_ms = now_ms.saturating_sub(USES_KEPT_MS);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use selvedge_api::activity::Mark;
 use selvedge_api::review::{LastUse, StatusChange};
 
-use super::{Counts, SLOT_MS};
+use super::{Counts, DAY_MS, SLOT_MS};
 use crate::query::is_failure;
 use crate::{About, AdminChange, Record, SessionClose, Setup};
 
@@ -27,6 +27,8 @@ pub fn application(name: &str) -> String {
 pub struct Tally {
     /// By start of the slot, and subject.
     pub(super) counts: BTreeMap<(u64, String), Counts>,
+    /// Bytes, by start of the day, and subject.
+    pub(super) traffic: BTreeMap<(u64, String), u64>,
     /// By the two parts of their keys in the store.
     pub(super) uses: BTreeMap<(String, String), LastUse>,
     /// The time of the last sign-in, by principal.
@@ -118,6 +120,13 @@ impl Tally {
         if !has_failed && connector_us.or(answer_us).is_some() {
             let took_us = [decide_us, connector_us, client_us, answer_us].into_iter().flatten().sum();
             self.count_session(about.started_ms, about, &Counts::of_setup(took_us));
+        }
+        let bytes = close.up_bytes.saturating_add(close.down_bytes);
+        if bytes > 0 {
+            for subject in [about.party.principal.clone(), application_id(&about.segment)] {
+                let sum = self.traffic.entry((at_ms - at_ms % DAY_MS, subject)).or_default();
+                *sum = sum.saturating_add(bytes);
+            }
         }
         // On a spare hop, the first bytes are sent before the connector answers.
         let may_have_arrived = close.up_bytes > 0 && matches!(close.why.as_str(), "unavailable" | "dial_timeout");

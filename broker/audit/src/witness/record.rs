@@ -102,6 +102,12 @@ fn deed(command: &[Envelope]) -> (String, String) {
         Event::AccountPut(row) if row.invitation.is_some() && command[0].event.as_ref() == Some(event) => {
             Some(("user.reset", format!("user/{}", row.id())))
         }
+        Event::UserPut(row)
+            if matches!(command[0].event, Some(Event::AccountPut(_)))
+                && events().any(|it| matches!(it, Event::SecretPut(secret) if secret.object == row.id())) =>
+        {
+            Some(("password.change", format!("user/{}", row.id())))
+        }
         // Only a removal changes a user's own account and then raises their generation.
         Event::UserPut(row)
             if command[0].actor_id == row.id && matches!(command[0].event, Some(Event::AccountPut(_))) =>

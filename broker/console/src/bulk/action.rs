@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 use selvedge_api::access::LoginsOf;
-use selvedge_api::machines::{DeleteDevice, Revoke};
+use selvedge_api::machines::{ApproveDevice, DeleteDevice, Revoke};
 use selvedge_api::people::{UserAction, UserGroups, Which, WhichLocalUser};
 use selvedge_api::sessions::Cut;
 use selvedge_broker_web::ask::Refused;
@@ -17,6 +17,7 @@ pub(crate) enum BulkAction {
     Users(UserAction),
     SignOutUsers,
     Devices(Step),
+    ApproveDevices,
     RevokeDevices,
     /// Configuration objects change in one transaction.
     Objects(Kind, Step),
@@ -43,8 +44,13 @@ impl BulkAction {
         Self::Users(UserAction::Disable),
         Self::Users(UserAction::Delete),
     ];
-    pub const DEVICES: [Self; 4] =
-        [Self::Devices(Step::Enable), Self::Devices(Step::Disable), Self::RevokeDevices, Self::Devices(Step::Delete)];
+    pub const DEVICES: [Self; 5] = [
+        Self::ApproveDevices,
+        Self::Devices(Step::Enable),
+        Self::Devices(Step::Disable),
+        Self::RevokeDevices,
+        Self::Devices(Step::Delete),
+    ];
     pub const APPLICATIONS: [Self; 3] = Self::steps(Kind::Segment);
     pub const GROUPS: [Self; 3] = Self::steps(Kind::Group);
     pub const POLICIES: [Self; 1] = [Self::Objects(Kind::Policy, Step::Delete)];
@@ -63,7 +69,7 @@ impl BulkAction {
     pub fn offered(actions: &[Self], visitor: &Visitor) -> Vec<Self> {
         let needed = |action: &Self| match action {
             Self::Users(UserAction::Disable | UserAction::Enable) | Self::SignOutUsers => Permission::Disable,
-            Self::Devices(Step::Disable | Step::Enable) => Permission::Disable,
+            Self::Devices(Step::Disable | Step::Enable) | Self::ApproveDevices => Permission::Disable,
             Self::Objects(Kind::Segment | Kind::Policy, _) | Self::EndSessions => Permission::Lead,
             Self::RevokeTokens => Permission::Enrol,
             _ => Permission::Manage,
@@ -79,7 +85,7 @@ impl BulkAction {
     pub fn noun(self) -> &'static str {
         match self {
             Self::Users(_) | Self::SignOutUsers => "user",
-            Self::Devices(_) | Self::RevokeDevices => "device",
+            Self::Devices(_) | Self::ApproveDevices | Self::RevokeDevices => "device",
             Self::Objects(Kind::Segment, _) => "application",
             Self::Objects(Kind::Group, _) => "group",
             Self::Objects(..) => "policy",
@@ -100,6 +106,7 @@ impl BulkAction {
             }
             Self::Users(UserAction::Delete) | Self::Devices(Step::Delete) | Self::Objects(_, Step::Delete) => "Delete",
             Self::RevokeDevices | Self::RevokeMachines | Self::RevokeTokens => "Revoke",
+            Self::ApproveDevices => "Approve",
             Self::EndSessions => "Terminate",
         }
     }
@@ -119,6 +126,9 @@ impl BulkAction {
             Self::Users(UserAction::Delete) => "Their sessions end, and their accounts are removed.",
             Self::SignOutUsers => {
                 "Their sessions end, and their portal tokens, codes and invitations are revoked. They can sign in again."
+            }
+            Self::ApproveDevices => {
+                "Their users can reach applications from these devices. Check that the devices are theirs."
             }
             Self::Devices(Step::Enable) => "Their users can reach applications from these devices again.",
             Self::Devices(Step::Disable) => "These devices lose all access until re-enabled, and their sessions end.",
@@ -146,6 +156,7 @@ impl BulkAction {
             Self::Devices(Step::Enable) => "selvedge device enable NAME...",
             Self::Devices(Step::Disable) => "selvedge device disable NAME...",
             Self::Devices(Step::Delete) => "selvedge device delete NAME...",
+            Self::ApproveDevices => "selvedge device approve NAME...",
             Self::RevokeDevices => "selvedge device revoke NAME...",
             Self::Objects(..) => "selvedge apply -f FILE",
             Self::RevokeMachines => "selvedge revoke KIND NAME",
@@ -175,6 +186,9 @@ impl BulkAction {
                 change(visitor, "POST", "/api/v1/users/groups", &body).await
             }
             Self::SignOutUsers => change(visitor, "POST", "/api/v1/users/sign-out", &LoginsOf { user: id }).await,
+            Self::ApproveDevices => {
+                change(visitor, "POST", "/api/v1/devices/approve", &ApproveDevice { device: id }).await
+            }
             Self::RevokeDevices => change(visitor, "POST", "/api/v1/revoke", &Revoke { subject }).await,
             Self::Devices(Step::Delete) => {
                 change(visitor, "POST", "/api/v1/revoke", &Revoke { subject }).await?;

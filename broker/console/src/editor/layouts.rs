@@ -57,15 +57,34 @@ impl ObjectForm {
 
 const NAME: Field = required("name", "Name", Text, "");
 
-const ORGANISATION: Layout = &[section(
-    "",
-    &[
-        optional("display_name", "Organisation name", Text, "Shown on sign-in pages and in invitations"),
-        optional("help", "Help contact", Text, "An e-mail address, an https URL or a line of text"),
-        optional("logo", "Logo", crate::form::Input::Image, "PNG, JPEG, WebP or SVG, at most 64 KiB"),
-        required("name", "Name in files", Text, ""),
-    ],
-)];
+const ORGANISATION: Layout = &[
+    section(
+        "",
+        &[
+            optional("display_name", "Organisation name", Text, "Shown on sign-in pages and in invitations"),
+            optional("help", "Help contact", Text, "An e-mail address, an https URL or a line of text"),
+            optional("logo", "Logo", crate::form::Input::Image, "PNG, JPEG, WebP or SVG, at most 64 KiB"),
+            required("name", "Name in files", Text, ""),
+        ],
+    ),
+    section(
+        "Devices and accounts",
+        &[
+            optional(
+                "approve_devices",
+                "Require approval of new devices and phones",
+                Flag,
+                "Existing devices, and those enrolled with an administrator's code or profile, need none",
+            ),
+            optional(
+                "password_recovery",
+                "Let users recover a forgotten password by mail",
+                Flag,
+                "Needs a mail server, and the user's authenticator app. Not for administrators and team leads",
+            ),
+        ],
+    ),
+];
 
 const SEGMENT: Layout = &[
     section(

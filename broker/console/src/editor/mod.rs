@@ -114,7 +114,7 @@ pub(super) async fn reviewed(
     values: Values,
     mut warnings: Vec<String>,
 ) -> Result<Response, Response> {
-    if values.one("task") == "publish" {
+    if matches!(values.one("task"), "publish" | "browser-access") {
         return crate::tasks::send(visitor, Form(values)).await;
     }
     values.admit(&visitor).map_err(Refused::page)?;

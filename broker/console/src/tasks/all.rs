@@ -5,7 +5,7 @@ use selvedge_domain::spec::Kind;
 
 use crate::form::Input::{Choice, Flag, Name, Names, Text, Whole, Words};
 use crate::form::Source::{Groups, ModeSubjects, Objects, Releases, UpdateGroups, UpdateMachines, Users};
-use crate::form::{Field, Layout, optional, required, section};
+use crate::form::{Field, Layout, Section, folded, optional, required, section};
 
 pub(super) struct Task {
     pub name: &'static str,
@@ -19,6 +19,7 @@ pub(super) struct Task {
 
 const USER_NAME: Field = required("user_name", "User name", Text, "Usually an email address");
 const FULL_NAME: Field = optional("display_name", "Full name", Text, "");
+const NEW_GROUP: Section = folded("Similar names", "", &[optional("new_group", "Create the group anyway", Flag, "")]);
 const SITE: Field = required("target", "Site", Name(Objects(Kind::Site)), "Create the site first, under Sites");
 const AUDITOR: (&str, &str) = ("auditor", "Auditor: read-only access, without secrets");
 const HELPDESK: (&str, &str) = ("helpdesk", "Helpdesk: read access, and can disable users and devices");
@@ -37,7 +38,7 @@ const fn machine(name: &'static str, title: &'static str, section: &'static str,
     }
 }
 
-pub(super) static ALL: [Task; 21] = [
+pub(super) static ALL: [Task; 23] = [
     super::sync::LDAP,
     super::sync::GOOGLE,
     Task {
@@ -154,21 +155,73 @@ pub(super) static ALL: [Task; 21] = [
         )],
     },
     Task {
+        name: "browser-access",
+        title: "Enable browser access",
+        button: "Review change",
+        section: "/console/browser-access",
+        permission: Manage,
+        command: "selvedge app set NAME --web PUBLIC_NAME",
+        layout: &[
+            section(
+                "",
+                &[
+                    required("segment", "Application", Name(Objects(Kind::Segment)), "Its policies control access"),
+                    required(
+                        "hostname",
+                        "Public host name",
+                        Text,
+                        "For example, wiki.example.com. The portal's server can read traffic to this name",
+                    ),
+                ],
+            ),
+            folded(
+                "More options",
+                "",
+                &[
+                    optional("host", "Private host", Text, "Needed if the application has several hosts"),
+                    optional("port", "Private port", Whole, "Default: the only one, or else 443 or 80"),
+                    optional("tls", "Use HTTPS", Flag, "Always enabled on port 443"),
+                    optional(
+                        "portal_group",
+                        "Portal group",
+                        Name(Objects(Kind::PortalGroup)),
+                        "Default: the only one, or the built-in portal on this server",
+                    ),
+                ],
+            ),
+        ],
+    },
+    Task {
+        name: "make-owner",
+        title: "Make a user an owner",
+        button: "Make owner",
+        section: "/console/administrators",
+        permission: Own,
+        command: "selvedge user owner NAME",
+        layout: &[section(
+            "",
+            &[required("user", "Local user", Name(Users), crate::administrators::NEW_OWNER_WARNING)],
+        )],
+    },
+    Task {
         name: "invite",
         title: "Invite a user",
         button: "Invite",
         section: "/console/people",
         permission: Manage,
         command: "selvedge user create NAME --group GROUP",
-        layout: &[section(
-            "",
-            &[
-                required("user_name", "User name", Text, "An email address, or several separated by commas"),
-                FULL_NAME,
-                optional("groups", "Groups", Names(Groups), "One group per box. Missing groups are created"),
-                optional("expires", "End date", Text, "When the user loses all access. Default: never"),
-            ],
-        )],
+        layout: &[
+            section(
+                "",
+                &[
+                    required("user_name", "User name", Text, "An email address, or several separated by commas"),
+                    FULL_NAME,
+                    optional("groups", "Groups", Names(Groups), "One group per box. Missing groups are created"),
+                    optional("expires", "End date", Text, "When the user loses all access. Default: never"),
+                ],
+            ),
+            NEW_GROUP,
+        ],
     },
     Task {
         name: "owner",
@@ -217,7 +270,7 @@ pub(super) static ALL: [Task; 21] = [
                     optional("add", "Also add the user to this group", Flag, ""),
                 ],
             ),
-            crate::form::folded("Warnings", "", &[optional("confirm", "Save despite the warning", Flag, "")]),
+            folded("Warnings", "", &[optional("confirm", "Save despite the warning", Flag, "")]),
         ],
     },
     Task {
@@ -268,14 +321,27 @@ pub(super) static ALL: [Task; 21] = [
         section: "/console/administrators",
         permission: Own,
         command: "selvedge group role GROUP_ID ROLE",
-        layout: &[section(
-            "",
-            &[
-                required("group", "Group", Name(Groups), "Anyone who can add members to the group can grant this role"),
-                required("role", "Role", Choice(&[AUDITOR, HELPDESK, ENROLLER, ADMIN]), ""),
-                optional("user", "Add a member", Name(Users), "Creates the group if needed. All members get the role"),
-            ],
-        )],
+        layout: &[
+            section(
+                "",
+                &[
+                    required(
+                        "group",
+                        "Group",
+                        Name(Groups),
+                        "Anyone who can add members to the group can grant this role",
+                    ),
+                    required("role", "Role", Choice(&[AUDITOR, HELPDESK, ENROLLER, ADMIN]), ""),
+                    optional(
+                        "user",
+                        "Add a member",
+                        Name(Users),
+                        "Creates the group if needed. All members get the role",
+                    ),
+                ],
+            ),
+            NEW_GROUP,
+        ],
     },
     Task {
         name: "token",

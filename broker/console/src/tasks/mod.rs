@@ -11,7 +11,9 @@ use selvedge_api::access::{DirectoryList, DirectoryMade, NewDirectory, NewToken,
 use selvedge_api::agents::NewMode;
 use selvedge_api::end_dates::{EndDateSet, NEVER, NewEndDate};
 use selvedge_api::invitations::is_list;
-use selvedge_api::people::{GroupList, GroupRole, Invited, NewUser, Regrouped, UserGroups, UserRename, UserReset};
+use selvedge_api::people::{
+    GroupList, GroupRole, Invited, NewUser, Regrouped, UserGroups, UserOwner, UserRename, UserReset,
+};
 use selvedge_api::phones::{EnablePhones, PhonesEnabled};
 use selvedge_api::updates::{NewRollout, UpdateSettings};
 use selvedge_broker_web::ask::Refused;
@@ -107,7 +109,26 @@ impl Request {
         show(StatusCode::OK, &Page { frame, instructions, fields, button: self.task.button })
     }
 
+    /// These forms create missing groups, so a typo would create one too.
+    fn check_new_groups(&self) -> Outcome<()> {
+        let key = match self.task.name {
+            _ if self.values.one("new_group") == "true" || !self.visitor.may(self.task.permission) => return Ok(()),
+            "invite" => "groups",
+            "role" if !self.values.one("user").is_empty() => "group",
+            _ => return Ok(()),
+        };
+        let state = self.visitor.ask.context.cluster.state();
+        for name in self.values.all(key) {
+            if let Some(similar) = selvedge_broker_web::api::mistyped_group(&state, name.trim()) {
+                let why = format!("There is no group {name}. Did you mean {similar}? Correct the name, or select this");
+                return Err(Mistake::at("new_group", why));
+            }
+        }
+        Ok(())
+    }
+
     async fn carry_out(&self) -> Outcome {
+        self.check_new_groups()?;
         let shown = match self.task.name {
             "invite" if is_list(self.values.one("user_name")) => {
                 if !self.values.one("expires").is_empty() {
@@ -123,6 +144,12 @@ impl Request {
                 self.invitation(&user.user_name, self.post("users/add", &user).await?)
             }
             "publish" => return self.publish().await,
+            "browser-access" => return self.enable_browser_access().await,
+            "make-owner" => {
+                self.parse::<IgnoredAny>()?;
+                let body = UserOwner { user: self.values.one("user").to_owned(), owner: true };
+                return self.change("users/owner", &body).await;
+            }
             "phones" => {
                 let PhonesEnabled { url, mut notes, .. } =
                     self.post("phones/enable", &self.parse::<EnablePhones>()?).await?;
@@ -306,7 +333,10 @@ impl Request {
     }
 
     fn parse<T: DeserializeOwned>(&self) -> Outcome<T> {
-        self.values.parse(self.task.layout)
+        let mut values = self.values.clone();
+        // It is no field of a request.
+        values.set("new_group", "");
+        values.parse(self.task.layout)
     }
 
     fn mistakes(&self, refused: &Refused) -> Vec<Mistake> {

@@ -1,8 +1,8 @@
-//! Creates an application, its policy and its public name in one change, like `selvedge app create --web`.
+//! Gives a new or an existing application its public name in one change, like `--web` of `selvedge app`.
 
 use selvedge_api::config::ObjectList;
 use selvedge_api::machines::PortalList;
-use selvedge_api::publish::Publication;
+use selvedge_api::publish::{Publication, for_browsers};
 use selvedge_domain::name::{Host, is_in_zone};
 use selvedge_domain::spec::{Object, Policy, Rule, Segment, WebApplication, Zone};
 use selvedge_domain::words::host_and_port;
@@ -25,7 +25,42 @@ struct NewWebApplication {
     portal_group: String,
 }
 
+#[derive(Deserialize)]
+struct BrowserAccess {
+    segment: String,
+    hostname: String,
+    #[serde(default)]
+    host: String,
+    port: Option<u32>,
+    #[serde(default)]
+    tls: bool,
+    #[serde(default)]
+    portal_group: String,
+}
+
 impl Request {
+    pub(super) async fn enable_browser_access(&self) -> Outcome {
+        if self.values.one("step") == "back" {
+            return Ok(self.form(&[]));
+        }
+        let BrowserAccess { segment, hostname, host, port, tls, portal_group } = self.parse()?;
+        let existing = self.read::<ObjectList>("/api/v1/objects").await?.objects;
+        let portals: PortalList = self.read("/api/v1/portals").await?;
+        let found = existing.iter().find_map(|object| match object {
+            Object::Segment(it) if it.name.eq_ignore_ascii_case(&segment) => Some(it),
+            _ => None,
+        });
+        let found =
+            found.ok_or_else(|| Mistake::at("segment", "Application not found: pick one of the suggestions"))?;
+        let usual = for_browsers(found, &hostname, &existing);
+        if existing.iter().any(|it| matches!(it, Object::WebApplication(web) if web.name == usual.name)) {
+            return Err(Mistake::at("hostname", "This name is already in use: edit it under Browser access"));
+        }
+        let application = WebApplication { host, port: port.unwrap_or(usual.port), tls, portal_group, ..usual };
+        let publication = Publication::plan(application, &existing, &portals);
+        self.review(publication.map_err(|why| Mistake::at("hostname", sentence(&why)))?).await
+    }
+
     pub(super) async fn publish(&self) -> Outcome {
         if self.values.one("step") == "back" {
             return Ok(self.form(&[]));
@@ -72,10 +107,13 @@ impl Request {
         let key = |object: &Object| (object.key().kind, object.key().name.to_lowercase());
         let new = Vec::from_iter(objects.iter().map(key));
         if existing.iter().any(|object| new.contains(&key(object))) {
-            let why =
-                "An application or policy has this name. Choose another, or use “New web application” to publish it";
+            let why = "An application or policy has this name. Choose another, or “Enable browser access” on its page";
             return Err(Mistake::at("name", why));
         }
+        self.review(Publication { objects, notes }).await
+    }
+
+    async fn review(&self, Publication { objects, notes }: Publication) -> Outcome {
         let mut values = self.values.clone();
         values.set("next", self.task.section);
         let draft = Draft::of(objects, &[], String::new()).with_form(&values);

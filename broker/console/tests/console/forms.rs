@@ -154,6 +154,19 @@ async fn roles_and_tokens_are_given_listed_and_taken_away_only_by_owners() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_mistyped_group_is_created_only_on_request() {
+    let browser = Browser::new().await;
+    let exists = |name| browser.server.context.cluster.state().group_named(name).is_ok();
+    browser.post("task", "task=invite&user_name=ann&groups=finance").await;
+    for form in ["task=invite&user_name=bob&groups=finanse", "task=role&group=finanse&role=admin&user=ann"] {
+        let page = browser.post("task", form).await;
+        assert!(page.text.contains("Did you mean finance?") && !exists("finanse"), "{}", page.text);
+    }
+    browser.post("task", "task=invite&user_name=bob&groups=finanse&new_group=true").await;
+    assert!(exists("finanse"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_groups_page_opens_the_end_date_form_with_the_current_date() {
     let browser = Browser::new().await;
     browser.post("task", "task=invite&user_name=ann&groups=temps").await;

@@ -210,6 +210,7 @@ impl Edge {
                 | Reason::PrincipalInactive
                 | Reason::PrincipalRevoked
                 | Reason::DeviceRevoked
+                | Reason::DeviceUnapproved
                 | Reason::Restored => SessionCode::Revoked,
                 _ => SessionCode::PolicyChanged,
             },

@@ -25,7 +25,7 @@ use super::applications::Applications;
 use super::browser::{Stop, console_request};
 use super::console_cookie::{COOKIE, with_cookie};
 use super::local::own_passkeys::{self, Passkeys};
-use super::local::passkey_change;
+use super::local::{passkey_change, password_change};
 use super::page::{Link, problem, render};
 use super::phones::list::Phones;
 use super::sealed::to_text;
@@ -44,6 +44,7 @@ pub(super) fn routes() -> Vec<Route> {
         route("/account/passkeys", post(own_passkeys::add)),
         route("/account/passkeys/remove", post(own_passkeys::remove)),
         route("/account/passkeys/confirm", post(passkey_change::confirm)),
+        route("/account/password", get(password_change::show).post(password_change::submit)),
     ]
 }
 
@@ -197,6 +198,7 @@ pub(super) fn about(state: &Applied, device: &Device, now_ms: u64) -> String {
         Some(format!("Enrolled {}", ago(device.enrolled_ms, now_ms))),
         last_seen,
         device.disabled.then(|| "Disabled by an administrator".to_owned()),
+        device.unapproved.then(|| "No access until an administrator approves it".to_owned()),
     ];
     parts.into_iter().flatten().collect::<Vec<_>>().join(" · ")
 }

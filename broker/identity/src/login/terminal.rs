@@ -208,6 +208,8 @@ struct Who {
     user_name: String,
     directory: String,
     expires_ms: u64,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    awaits_approval: bool,
 }
 
 /// Who is logged in, and what the terminal needs.
@@ -371,7 +373,9 @@ impl Who {
         let user = state.by_id::<User>(login.user.unwrap_or_default()).unwrap_or_default();
         let directory = user.directory.and_then(|id| state.by_id::<Directory>(id));
         let directory = directory.map(|directory| directory.name).unwrap_or_default();
-        Self { user_name: user.user_name, directory, expires_ms: login.expires_ms }
+        let device = login.device.and_then(|id| state.by_id::<selvedge_domain::rows::Device>(id));
+        let awaits_approval = device.is_some_and(|device| device.unapproved);
+        Self { user_name: user.user_name, directory, expires_ms: login.expires_ms, awaits_approval }
     }
 }
 

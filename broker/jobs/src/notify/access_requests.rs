@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use selvedge_broker_audit::chat::without_links;
-use selvedge_domain::rows::{AccessRequest, Answer, Channel, Segment, User};
+use selvedge_domain::rows::{AccessRequest, Answer, Channel, Delegation, Group, Segment, User};
 use selvedge_domain::state::{Table, TableSnapshot};
 use selvedge_domain::words::span;
 use selvedge_domain::{Id, State};
@@ -79,13 +79,29 @@ fn announcement(state: &State, request: &AccessRequest, url: &str) -> Option<(Ve
     };
     let (to, reason, label) = match request.answer() {
         Answer::Open => {
-            (recipients(state, &state.by_id(request.segment?)?, user.id), &request.reason, "Approve or deny")
+            let segment = state.by_id(request.segment?)?;
+            let mut to = BTreeSet::from_iter(recipients(state, &segment, user.id));
+            to.extend(leads(state, &segment).iter().filter(|lead| lead.id != user.id).filter_map(address_of));
+            (Vec::from_iter(to), &request.reason, "Approve or deny")
         }
         _ => (vec![address_of(&user)?], &request.comment, "Your requests"),
     };
     let mut lines = vec![format!("{}.", without_links(&title))];
     lines.extend((!reason.trim().is_empty()).then(|| format!("Reason: {}", without_links(reason))));
     Some((to, Message { title, lines, link: Some(Link { label, url: url.to_owned() }), ..Message::default() }))
+}
+
+/// The application's team leads, if they can answer.
+fn leads(state: &State, segment: &Segment) -> Vec<User> {
+    let delegations = state.rows::<Delegation>().filter(|it| segment.groups.contains(&it.segment_group));
+    let named = delegations.flat_map(|it| it.leads).filter_map(|lead| lead.id);
+    let users = named.flat_map(|id| match state.by_id::<Group>(id) {
+        Some(group) if !group.disabled => state.members_of(&group),
+        _ => Vec::from_iter(state.by_id::<User>(id)),
+    });
+    let leads = Vec::from_iter(users.filter(User::is_enabled).take(APPROVERS_MAX));
+    // It is the same for each of them.
+    if leads.first().is_some_and(|lead| state.answered_as_lead(lead)(segment)) { leads } else { Vec::new() }
 }
 
 /// The application's other owners, or the mail channel's own recipients if none of them has an address.

@@ -9,6 +9,7 @@
 mod access_changes;
 mod access_requests;
 mod destination;
+mod device_approvals;
 mod error;
 mod guard;
 mod mailer;
@@ -67,6 +68,7 @@ pub async fn run(context: Arc<JobsContext>, stop: CancellationToken) {
             mailer::probe(&own),
             receipts::run(&own),
             access_requests::run(&own),
+            device_approvals::run(&own),
             send_heartbeats(&own)
         );
     };

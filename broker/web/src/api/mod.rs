@@ -20,13 +20,14 @@ use utoipa_axum::routes;
 
 use super::Context;
 use crate::Route;
-pub use audit::{activity, flows, review};
+pub use audit::{activity, flows, review, top};
 use audit::{channels, events, receivers, totals};
 pub use cluster::health;
 use cluster::{backups, brokers, ca, certificate, secret_keys, votes};
 use machines::{
     agents, deleting, ends, gateways, join_rules, phones, portals, posture, readmissions, sessions, updates,
 };
+pub use people::group_names::mistyped_group;
 pub use people::user_export;
 use people::{
     access, accounts, directories, disabling, end_dates, import_progress, invitations, keys, logins, made,
@@ -115,6 +116,7 @@ pub fn routes() -> Vec<Described> {
         entry(Manage, routes!(accounts::reset)),
         entry(Manage, routes!(accounts::regroup)),
         entry(Manage, routes!(accounts::rename)),
+        entry(Own, routes!(accounts::set_owner)),
         entry(Disable, routes!(accounts::unlock)),
         entry(Manage, routes!(accounts::delete)),
         for_leads(entry(Read, routes!(people::groups))),
@@ -127,6 +129,7 @@ pub fn routes() -> Vec<Described> {
         entry(Disable, routes!(disabling::disable)),
         entry(Disable, routes!(disabling::enable)),
         entry(Read, routes!(machines::devices::devices)),
+        entry(Disable, routes!(machines::devices::approve)),
         entry(Read, routes!(posture::device_posture)),
         entry(Report, routes!(posture::report_posture)),
         entry(Report, routes!(posture::serials)),
@@ -159,6 +162,7 @@ pub fn routes() -> Vec<Described> {
         entry(Read, routes!(talk::explain)),
         for_anybody(entry(Read, routes!(requests::list, requests::create))),
         for_anybody(entry(Read, routes!(requests::answer))),
+        for_anybody(entry(Read, routes!(people::requestable::list))),
         local(entry(Manage, routes!(simulate::simulate))),
         local(entry(Read, routes!(usage::usage))),
         local(entry(Read, routes!(usage::discover))),
@@ -176,6 +180,7 @@ pub fn routes() -> Vec<Described> {
         for_leads(local(entry(Read, routes!(audit::search)))),
         local(entry(Read, routes!(totals::totals))),
         local(entry(Read, routes!(activity::show))),
+        local(entry(Read, routes!(top::show))),
         entry(Read, routes!(review::create)),
         entry(Read, routes!(review::create_past)),
         local(entry(Read, routes!(receivers::list))),

@@ -85,8 +85,8 @@ async fn only_the_listed_routes_are_open_to_a_lead() {
     assert_eq!(
         open.join(", "),
         "GET audit, GET audit/search, GET audit/streams, GET cluster, GET explain, GET groups, GET objects, \
-         GET openapi.json, GET reach/who, GET requests, GET sessions, GET whoami, POST apply, POST requests, \
-         POST requests/answer, POST sessions/cut"
+         GET openapi.json, GET reach/who, GET requests, GET requests/available, GET sessions, GET whoami, \
+         POST apply, POST requests, POST requests/answer, POST sessions/cut"
     );
     for path in ["objects?revision=1", "audit?raw=true", "explain?denial=0123456789abcdef&then=true"] {
         read(&server, path).await.expect(403);
@@ -231,4 +231,57 @@ async fn deleting_a_delegation_ends_its_leads_requests_and_streams() {
     assert_eq!(records.rest().await.last().unwrap()["code"], "forbidden");
     read(&server, "sessions").await.expect(403);
     put(&server, LEAD, json!([ledger("444")])).await.expect(403);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lead_answers_requests_for_her_applications_unless_that_would_lift_a_deny() {
+    const BOB: &str = "svl_bob";
+    let server = delegated().await;
+    let cluster = &server.context.cluster;
+    let corp = cluster.state().rows::<Directory>().find(|row| row.name == "corp").unwrap().id();
+    let bob =
+        json!({ "schemas": ["urn:ietf:params:scim:schemas:core:2.0:User"], "userName": "bob", "externalId": "bob" });
+    server.call("POST", "/scim/v2/Users", &server.directory("corp").await, bob).await.expect(201);
+    let on = Some(LogInOn::Own(selvedge_broker_context::bearer::sha256(BOB).to_vec()));
+    let login = LogIn {
+        directory: corp,
+        subject: "bob".into(),
+        login_ms: cluster.now_ms(),
+        name: "bob".into(),
+        on,
+        ..LogIn::default()
+    };
+    cluster.propose(Asker::BROKER, Body::LogIn(login), None).await.unwrap();
+    let approved = json!({ "approved_within": "8h" });
+    let on_request = json!([
+        { "Segment": { "name": "crm-lab", "hosts": ["*.crm-lab.internal"], "tcp": ["22"], "connector_groups": ["dc"] } },
+        { "Segment": { "name": "crm-hidden", "hosts": ["hidden.internal"], "tcp": ["22"], "connector_groups": ["dc"] } },
+        { "Policy": { "name": "crm-jit", "allow": { "users": ["bob"], "segments": ["ledger", "crm-lab"], "when": approved } } },
+    ]);
+    put(&server, OWNER, on_request).await.expect(200);
+    let available = server.call("GET", "/api/v1/requests/available", BOB, None).await.expect(200);
+    let expected = json!([
+        { "segment": "crm-lab", "target": "*.crm-lab.internal:22", "is_range": true },
+        { "segment": "ledger", "target": "ledger.pay.internal:443", "is_range": false },
+    ]);
+    assert_eq!(available["applications"], expected);
+    let mut requests = Vec::new();
+    for target in ["ledger.pay.internal:443", "a.crm-lab.internal:22"] {
+        let made = server.call("POST", "/api/v1/requests", BOB, json!({ "target": target, "reason": "why" })).await;
+        requests.push(json!({ "request": made.expect(200)["request"], "approved": true }));
+    }
+    let answer =
+        async |number: usize| server.call("POST", "/api/v1/requests/answer", LEAD, requests[number].clone()).await;
+    let can_answer = async || read(&server, "requests").await.expect(200)["requests"][0]["can_answer"].clone();
+    answer(1).await.expect(403);
+
+    let deny = |segment: &str| json!([{ "Policy": { "name": "crm-deny", "deny": { "users": ["bob"], "segments": [segment], "unless": approved } } }]);
+    put(&server, OWNER, deny("ledger")).await.expect(200);
+    assert_eq!(can_answer().await, false);
+    answer(0).await.expect(403);
+    put(&server, OWNER, deny("crm-lab")).await.expect(200);
+    assert_eq!(can_answer().await, true);
+    answer(0).await.expect(200);
+    put(&server, OWNER, deny("ledger")).await.expect(200);
+    assert_eq!(read(&server, "requests").await.expect(200)["requests"][0]["answer"], "ended");
 }

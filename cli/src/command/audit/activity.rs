@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use selvedge_api::Verbatim;
-use selvedge_api::activity::{Activity, Step};
+use selvedge_api::activity::{Activity, Step, Top, Traffic};
 
 use crate::api::Client;
 use crate::command::warn;
@@ -24,13 +24,19 @@ pub struct Args {
     /// Only this workload, by name or ID
     #[arg(long, group = "subject")]
     workload: Option<String>,
+    /// List the users and applications with the most traffic instead
+    #[arg(long, group = "subject")]
+    top: bool,
     /// How far to look back
     #[arg(long, value_parser = ["day", "week", "month"], default_value = "week")]
     period: String,
 }
 
 pub(crate) async fn run(client: &Client, args: Args) -> anyhow::Result<ExitCode> {
-    let Args { app, connector, user, workload, period } = args;
+    let Args { app, connector, user, workload, top, period } = args;
+    if top {
+        return print_top(client, period).await;
+    }
     let given = [
         ("application", crate::command::policy::app::target::name(client, app).await?),
         ("connector", connector),
@@ -41,11 +47,30 @@ pub(crate) async fn run(client: &Client, args: Args) -> anyhow::Result<ExitCode>
     let query: Vec<_> = given.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
     let activity: Verbatim<Activity> = client.read("/api/v1/activity", &query).await?;
     if output::is_json() { output::json(&activity) } else { print(&activity) }?;
-    if activity.missing.is_empty() {
-        return Ok(ExitCode::SUCCESS);
+    Ok(exit_code(&activity.missing))
+}
+
+async fn print_top(client: &Client, period: String) -> anyhow::Result<ExitCode> {
+    let top: Verbatim<Top> = client.read("/api/v1/activity/top", &[("period", period)]).await?;
+    if output::is_json() {
+        output::json(&top)?;
+        return Ok(exit_code(&top.missing));
     }
-    warn(format_args!("incomplete: the counts of {} are missing", activity.missing.join(", ")));
-    Ok(ExitCode::from(NO))
+    output::line(format_args!("sessions that have ended since {}", output::moment(top.from_ms)))?;
+    let row = |it: &Traffic| output::cells![it.name.as_ref().unwrap_or(&it.id), selvedge_domain::words::size(it.bytes)];
+    for (header, rows) in [("user", &top.users), ("application", &top.applications)] {
+        output::line("")?;
+        output::table(&[header, "traffic"], rows.iter().map(row))?;
+    }
+    Ok(exit_code(&top.missing))
+}
+
+fn exit_code(missing: &[String]) -> ExitCode {
+    if missing.is_empty() {
+        return ExitCode::SUCCESS;
+    }
+    warn(format_args!("incomplete: the counts of {} are missing", missing.join(", ")));
+    ExitCode::from(NO)
 }
 
 fn print(activity: &Activity) -> anyhow::Result<()> {

@@ -16,12 +16,12 @@ const NOT_SET: &str = "no organisation is set: run `selvedge organisation set --
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Change the name, logo or help contact; the others stay as they are
+    /// Change the name, logo, help contact, or the rules for devices and passwords; the others stay as they are
     Set(Set),
     /// Show the organisation
     #[command(arg = output::json_flag())]
     Show,
-    /// Remove the name, logo and help contact
+    /// Remove the name, logo and help contact, and turn password recovery off
     Delete(Change),
 }
 
@@ -37,6 +37,12 @@ pub struct Set {
     /// An e-mail address, an https URL or a line of text; an empty value removes the contact
     #[arg(long, value_name = "TEXT")]
     help_contact: Option<String>,
+    /// Whether devices and phones that users enrol need an administrator's approval
+    #[arg(long, value_name = "true|false", num_args = 0..=1, default_missing_value = "true", hide_possible_values = true)]
+    approve_devices: Option<bool>,
+    /// Whether local users can replace a forgotten password by mail; it still takes their authenticator app
+    #[arg(long, value_name = "true|false", num_args = 0..=1, default_missing_value = "true", hide_possible_values = true)]
+    password_recovery: Option<bool>,
     #[command(flatten)]
     change: Change,
 }
@@ -52,6 +58,10 @@ pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<Exi
             set.change.apply(&client, ApplyRequest { objects, ..request }).await
         }
         Command::Delete(change) => {
+            anyhow::ensure!(
+                !matches!(&stored, Some(Object::Organisation(it)) if it.approve_devices),
+                "this would let new devices in without approval: first run `selvedge organisation set --approve-devices false`"
+            );
             let deletes = vec![stored.context(NOT_SET)?.key()];
             change.apply(&client, ApplyRequest { deletes, ..request }).await
         }
@@ -71,6 +81,9 @@ impl Set {
     fn changed(&self, stored: Option<Object>) -> anyhow::Result<Organisation> {
         let old = match stored {
             Some(Object::Organisation(old)) => old,
+            _ if self.name.is_none() && self.approve_devices.or(self.password_recovery).is_some() => {
+                Organisation { name: "default".to_owned(), display_name: "Selvedge".to_owned(), ..Default::default() }
+            }
             _ if self.name.is_none() => anyhow::bail!("the organisation has no name yet: add `--name NAME`"),
             _ => Organisation { name: "default".to_owned(), ..Organisation::default() },
         };
@@ -80,6 +93,13 @@ impl Set {
             Some(path) => objects::image(Path::new(path))?,
         };
         let display_name = self.name.clone().unwrap_or(old.display_name);
-        Ok(Organisation { name: old.name, display_name, help: self.help_contact.clone().unwrap_or(old.help), logo })
+        Ok(Organisation {
+            name: old.name,
+            display_name,
+            help: self.help_contact.clone().unwrap_or(old.help),
+            logo,
+            approve_devices: self.approve_devices.unwrap_or(old.approve_devices),
+            password_recovery: self.password_recovery.unwrap_or(old.password_recovery),
+        })
     }
 }

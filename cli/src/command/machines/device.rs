@@ -2,13 +2,14 @@
 
 use std::process::ExitCode;
 
+use reqwest::Method;
 use selvedge_api::Verbatim;
-use selvedge_api::machines::{DeviceList, DeviceView};
+use selvedge_api::machines::{ApproveDevice, DeviceList, DeviceView};
 use selvedge_api::posture::PostureView;
 
 use super::{machine, revoke};
 use crate::args::Global;
-use crate::command::people::identity::{Several, each, set};
+use crate::command::people::identity::{Several, Which, each, set};
 use crate::command::people::keys::{self, Kind};
 use crate::lookup::{self, Show};
 use crate::output;
@@ -24,6 +25,9 @@ pub enum Command {
         /// Only devices that were not seen for this many days
         #[arg(long, value_name = "DAYS")]
         unseen_days: Option<u32>,
+        /// Only devices that wait for approval
+        #[arg(long, alias = "pending")]
+        unapproved: bool,
     },
     /// Show a device
     Show(Show),
@@ -39,6 +43,8 @@ pub enum Command {
         #[arg(long, hide = true)]
         force: bool,
     },
+    /// Approve a new device or phone; to reject one, delete it
+    Approve(Several),
     /// Disable a device until it is enabled again, and close its sessions
     Disable(Several),
     /// Enable a device that was disabled
@@ -53,13 +59,14 @@ pub enum Command {
 
 pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
-        Command::List { user, unseen_days } => list(user, unseen_days, global).await,
+        Command::List { user, unseen_days, unapproved } => list(user, unseen_days, unapproved, global).await,
         Command::Show(show) => show.run::<DeviceView>(global).await,
         Command::Code(command) => keys::code(command, global).await,
         Command::Delete { names, force: _ } => {
             let args = |name| machine::Delete { name, force: true };
             each(names, async |name| machine::delete::<DeviceView>(Kind::Device, args(name), global).await).await
         }
+        Command::Approve(devices) => devices.each(async |which| approve(which, global).await).await,
         Command::Disable(devices) => devices.each(async |which| set("device", "disable", which, global).await).await,
         Command::Enable(devices) => devices.each(async |which| set("device", "enable", which, global).await).await,
         Command::Revoke(devices) => devices.each(async |which| revoke::run(Kind::Device, which, global).await).await,
@@ -68,9 +75,22 @@ pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<Exi
     }
 }
 
-async fn list(user: Option<String>, unseen_days: Option<u32>, global: &Global) -> anyhow::Result<ExitCode> {
+async fn approve(Which { name, wait }: Which, global: &Global) -> anyhow::Result<ExitCode> {
+    let done = format!("device `{}` approved", output::clean(&name));
+    let body = ApproveDevice { device: name };
+    let answer = crate::command::client(global)?.change(Method::POST, "/api/v1/devices/approve", &body, wait).await?;
+    crate::command::changed(&answer, &done)
+}
+
+async fn list(
+    user: Option<String>,
+    unseen_days: Option<u32>,
+    unapproved: bool,
+    global: &Global,
+) -> anyhow::Result<ExitCode> {
     let mut query = Vec::from_iter(user.map(|user| ("user", user)));
     query.extend(unseen_days.map(|days| ("unseen_days", days.to_string())));
+    query.extend(unapproved.then(|| ("status", "unapproved".to_owned())));
     let answer: Verbatim<DeviceList> = crate::command::client(global)?.read("/api/v1/devices", &query).await?;
     let row = |it: &DeviceView| {
         let last_seen = it.last_seen_ms.map(|ms| output::moment(ms / 1_000 * 1_000));
@@ -80,7 +100,7 @@ async fn list(user: Option<String>, unseen_days: Option<u32>, global: &Global) -
             None if it.phone.is_some() => Some("WireGuard".to_owned()),
             None => it.client_version.clone(),
         };
-        cells.extend(output::cells![it.system, client, it.serial, last_seen]);
+        cells.extend(output::cells![it.system, client, it.serial, last_seen, it.unapproved]);
         cells
     };
     let headers = [
@@ -95,6 +115,7 @@ async fn list(user: Option<String>, unseen_days: Option<u32>, global: &Global) -
         "client",
         "serial",
         "last seen",
+        "unapproved",
     ];
     output::list(&answer, &headers, row)?;
     Ok(ExitCode::SUCCESS)

@@ -6,7 +6,7 @@ use std::time::Duration;
 use reqwest::Method;
 use selvedge_api::Verbatim;
 use selvedge_api::invitations::{UserResend, is_list};
-use selvedge_api::people::{Invited, NewUser, Regrouped, UserGroups, UserRename, UserReset, WhichLocalUser};
+use selvedge_api::people::{Invited, NewUser, Regrouped, UserGroups, UserOwner, UserRename, UserReset, WhichLocalUser};
 use serde::Serialize;
 
 use super::identity::{Several, Which};
@@ -72,6 +72,17 @@ pub enum Command {
         like: Option<String>,
         #[command(flatten)]
         which: Which,
+    },
+    /// Make a local user an owner; they keep their passkeys and password, and must sign in again
+    ///
+    /// First ask them whether they sign in to the account themselves: whoever invited them could have accepted the invitation.
+    #[command(alias = "promote")]
+    Owner {
+        #[command(flatten)]
+        which: Which,
+        /// Remove the role instead
+        #[arg(long)]
+        remove: bool,
     },
     /// Unlock a local user after too many failed sign-ins
     Unlock(Which),
@@ -142,6 +153,10 @@ pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<Exi
         Command::Rename { which, new_name, display_name } => {
             let body = UserRename { user: which.name.clone(), user_name: new_name, display_name };
             change("rename", body, "renamed", which, global).await
+        }
+        Command::Owner { which, remove } => {
+            let done = if remove { "no longer an owner" } else { "now an owner, after signing in again" };
+            change("owner", UserOwner { user: which.name.clone(), owner: !remove }, done, which, global).await
         }
         Command::Unlock(which) => {
             change("unlock", WhichLocalUser { user: which.name.clone() }, "unlocked", which, global).await

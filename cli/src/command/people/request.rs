@@ -3,10 +3,9 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::Context as _;
 use reqwest::Method;
 use selvedge_api::Verbatim;
-use selvedge_api::requests::{AnswerRequest, NewRequest, RequestList, RequestView, Requested};
+use selvedge_api::requests::{AnswerRequest, NewRequest, RequestList, RequestView, RequestableList, Requested};
 use selvedge_client::command::Seat;
 use selvedge_domain::words::host_and_port;
 
@@ -15,6 +14,7 @@ use crate::args::Global;
 use crate::lookup::{self, Show};
 use crate::{duration, output};
 
+const AVAILABLE: &str = "/api/v1/requests/available";
 const WHICH: &str = "ID of the request, or the name of a user who has only one";
 
 #[derive(Debug, clap::Subcommand)]
@@ -26,6 +26,9 @@ pub enum Request {
         #[arg(long, alias = "pending")]
         open: bool,
     },
+    /// List the applications that you can request; needs `selvedge login`
+    #[command(arg = output::json_flag())]
+    Available,
     /// Show an access request
     #[command(mut_arg("name", |arg| arg.help(WHICH)))]
     Show(Show),
@@ -64,7 +67,7 @@ pub struct How {
 
 #[derive(Debug, clap::Args)]
 pub struct Create {
-    /// Application: its URL or HOST:PORT
+    /// Application: its URL or HOST:PORT; after `selvedge login`, also a name from `request available`
     target: String,
     /// Why you need access
     #[arg(long, value_name = "TEXT")]
@@ -115,6 +118,11 @@ pub(crate) async fn run(command: Request, global: &Global) -> anyhow::Result<Exi
             );
             answer(&id, true, life.unwrap_or_default(), how, global).await
         }
+        Request::Available => {
+            let answer: Verbatim<RequestableList> = crate::command::client(global)?.read(AVAILABLE, &[]).await?;
+            output::list(&answer, &["application", "target"], |it| output::cells![it.segment, it.target])?;
+            Ok(ExitCode::SUCCESS)
+        }
         Request::Show(show) => show.run::<RequestView>(global).await,
         Request::Create(args) => create(args, global).await,
         Request::Deny { id, how } => answer(&id, false, Duration::ZERO, how, global).await,
@@ -126,11 +134,22 @@ async fn create(Create { target, reason, life, seat }: Create, global: &Global) 
     if seat.state.is_some() || !global.selected_context()?.is_some_and(|context| context.token.is_login()) {
         return selvedge_client::command::request(&target, reason, life, seat).await;
     }
-    let (host, port) = host_and_port(&target)?;
-    let port = port.context("an access request needs a port: write HOST:PORT or a URL")?;
-    let body = NewRequest { target: format!("{host}:{port}"), reason, life_ms: life.as_millis().try_into()? };
-    let made: Requested =
-        crate::command::client(global)?.change(Method::POST, "/api/v1/requests", &body, Wait::Committed).await?;
+    let client = crate::command::client(global)?;
+    let target = match host_and_port(&target) {
+        Ok((host, Some(port))) => format!("{host}:{port}"),
+        _ => {
+            let available: RequestableList = client.read(AVAILABLE, &[]).await?;
+            match &Vec::from_iter(available.applications.iter().filter(|it| it.segment.eq_ignore_ascii_case(&target)))[..]
+            {
+                [only] if !only.is_range => only.target.clone(),
+                _ => anyhow::bail!(
+                    "an access request needs a port: write HOST:PORT or a URL; `selvedge request available` lists them"
+                ),
+            }
+        }
+    };
+    let body = NewRequest { target, reason, life_ms: life.as_millis().try_into()? };
+    let made: Requested = client.change(Method::POST, "/api/v1/requests", &body, Wait::Committed).await?;
     output::result("request", &made.request);
     output::line(format_args!("request {} is waiting for approval", made.request))?;
     Ok(ExitCode::SUCCESS)

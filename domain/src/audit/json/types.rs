@@ -200,12 +200,14 @@ events! {
         site: Id => "The site.",
         addresses: Vec<String> => "The workload's addresses there.",
     }
-    /// The organisation's branding changed.
+    /// The organisation's branding or rules changed.
     "organisation.put" OrganisationPut(r: rows::Organisation) {
         id: SetId, name: String = r.spec.name.clone(),
         display_name: String = r.spec.display_name.clone() => "The name that users see.",
         help: String = r.spec.help.clone() => "Where users get help.",
         logo: String = crate::logo::summary(&r.spec.logo) => "A short hash of the logo, if there is one.",
+        approve_devices: bool = r.spec.approve_devices => "True if new devices need approval.",
+        password_recovery: bool = r.spec.password_recovery => "True if passwords can be recovered by mail.",
     }
     /// A posture profile was created or changed.
     "posture.put" PosturePut(r: rows::Posture) {
@@ -262,6 +264,7 @@ events! {
         generation: u64, revoked: bool, enrolled_ms: u64, vouched_epoch: u32,
         disabled: bool => "Disabled by an administrator.",
         @omit phone: Option<bool> = r.phone.as_ref().map(|_| true) => "True for a phone.",
+        @omit unapproved: Option<bool> = r.unapproved.then_some(true) => "True until an administrator approves it.",
         @omit portal_group: Option<Id> = r.phone.as_ref().map(|it| it.group) => "A phone's portal group.",
         @omit made_by: Option<Option<String>> = r.phone.as_ref().map(|it| maker(&it.maker)) => "Who created a phone's profile.",
     }

@@ -267,6 +267,7 @@ fn make(draft: &mut Draft, key: &EnrolKey, name: &str, enrol: &Enrol) -> Result<
                 vouched_epoch: 0,
                 disabled: false,
                 phone: None,
+                unapproved: false,
             }));
             login::by_code(draft, id, &user)?;
             Ok(Some(id))

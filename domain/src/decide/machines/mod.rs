@@ -5,6 +5,7 @@ pub(super) mod availability;
 pub(super) mod delete;
 #[cfg(test)]
 mod delete_tests;
+pub(crate) mod device_approval;
 pub(super) mod enrol;
 #[cfg(test)]
 mod enrol_tests;

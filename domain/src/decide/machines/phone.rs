@@ -4,7 +4,7 @@
 
 use std::net::SocketAddr;
 
-use super::enrol;
+use super::{device_approval, enrol};
 use crate::command::{AddPhone, NewPhone, SealedField, SetPhoneAccess, SetPhoneKey};
 use crate::decide::cluster::secret;
 use crate::decide::people::login::denied;
@@ -149,7 +149,7 @@ pub(crate) fn add(draft: &mut Draft, add: &AddPhone) -> Result<(), Rejected> {
     }
     enrol::not_held(draft, user.id(), user.vouched_epoch)?;
     let maker = maker::actor(draft);
-    let id = insert(draft, &user, &add.phone, maker)?;
+    let id = insert(draft, &user, &add.phone, maker, false)?;
     draft.ids.push(id);
     Ok(())
 }
@@ -170,7 +170,8 @@ pub(crate) fn add_by_login(
     if draft.now_ms().saturating_sub(login_ms) > FRESH_LOGIN_MS {
         return Err(denied("adding a phone requires a recent sign-in: sign in again"));
     }
-    insert(draft, user, new, None)
+    let unapproved = device_approval::is_needed(draft.state, user)?;
+    insert(draft, user, new, None, unapproved)
 }
 
 /// Checks that a user can sign in on an enrolled phone.
@@ -185,7 +186,13 @@ pub(crate) fn check_renewal(draft: &Draft, device: &Device, user: &User) -> Resu
     }
 }
 
-fn insert(draft: &mut Draft, user: &User, new: &NewPhone, maker: Option<Maker>) -> Result<Id, Rejected> {
+fn insert(
+    draft: &mut Draft,
+    user: &User,
+    new: &NewPhone,
+    maker: Option<Maker>,
+    unapproved: bool,
+) -> Result<Id, Rejected> {
     let state = &*draft.state;
     let access = state.phone_access(new.group).filter(|it| it.admits(state, user)).ok_or_else(|| not_admitted(user))?;
     check_device_name(draft, &new.name)?;
@@ -213,6 +220,7 @@ fn insert(draft: &mut Draft, user: &User, new: &NewPhone, maker: Option<Maker>) 
         generation: 1,
         enrolled_ms: draft.now_ms(),
         phone: Some(Phone { group, public_key, server_key, endpoint: access.endpoint, networks, maker }),
+        unapproved,
         ..Device::default()
     };
     draft.emit(Event::DevicePut(device));

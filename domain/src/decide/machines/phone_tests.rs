@@ -114,15 +114,19 @@ impl Company {
         self.replica.state.phone_status(&self.phone(), self.replica.now_ms)
     }
 
-    /// Also checks that the recorded inputs give the same verdict.
     fn verdict(&self, host: &str) -> &'static str {
+        self.verdict_on(&self.phone(), host)
+    }
+
+    /// Also checks that the recorded inputs give the same verdict.
+    fn verdict_on(&self, phone: &Device, host: &str) -> &'static str {
         let state = &self.replica.state;
         let segments = SegmentIndex::build(state);
         let policies = PolicyIndex::build(state);
         let request = Request {
-            principal: Principal::User(self.phone().user.unwrap()),
+            principal: Principal::User(phone.user.unwrap()),
             endpoint: Endpoint { host: Host::parse(host).unwrap(), port: 443, transport: Transport::Tcp },
-            context: Context { client_type: "phone".into(), ..Context::default() }.with_device(state, self.phone().id),
+            context: Context { client_type: "phone".into(), ..Context::default() }.with_device(state, phone.id),
         };
         let verdict = policy::decide(state, &segments, &policies, &request);
         let record = serde_json::to_string(&Inputs::of(state, request.principal, &request.context)).unwrap();
@@ -317,4 +321,16 @@ fn restrictions_on_clients_or_browsers_cover_phones() {
         let host = if effect == "deny" { "a.corp.test" } else { "10.1.0.1" };
         assert_eq!(company.verdict(host) == "allowed", is_allowed, "{rule}");
     }
+}
+
+#[test]
+fn a_phone_that_its_user_adds_reaches_nothing_until_it_is_approved() {
+    let mut company = Company::new();
+    company.admin(apply(objects("{kind: Organisation, name: acme, approve_devices: true}")));
+    assert_eq!(company.verdict("crm.corp.test"), "allowed", "it was enrolled before");
+    company.sign_in("ann", LogInOn::NewPhone(company.new_phone(2))).unwrap();
+    let new = company.replica.state.phone(&[2; 32]).unwrap();
+    assert_eq!(company.verdict_on(&new, "crm.corp.test"), "device_unapproved");
+    company.admin(Body::ApproveDevice(new.id()));
+    assert_eq!(company.verdict_on(&new, "crm.corp.test"), "allowed");
 }

@@ -161,7 +161,11 @@ fn recreate(draft: &mut Draft, subject: Subject, request: &RequestReadmission, t
         Subject::Agent(_) => Event::AgentPut(row!(Agent { site: home()? })),
         Subject::Portal(_) => Event::PortalPut(row!(Portal { group: home()? })),
         // Nobody is signed in on it.
-        Subject::Device(_) => Event::DevicePut(row!(Device { user: enrol::find_user(draft, target)?.id })),
+        Subject::Device(_) => Event::DevicePut(Device {
+            // It may never have been approved.
+            unapproved: draft.state.approves_devices(),
+            ..row!(Device { user: enrol::find_user(draft, target)?.id })
+        }),
         Subject::Workload(_) => Event::WorkloadPut(workload(draft.state, id, target)?),
         Subject::Broker(_) => return Err(access::unknown(subject)),
     };

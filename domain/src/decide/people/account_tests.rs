@@ -14,6 +14,7 @@ use crate::testing::{self, Replica};
 use crate::{sha256, spec};
 
 mod provisioned;
+mod self_service;
 
 const HOUR_MS: u64 = 3_600_000;
 

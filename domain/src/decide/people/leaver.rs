@@ -125,9 +125,9 @@ fn gives_role(state: &State, envelope: &Envelope) -> bool {
             device.user.is_some_and(|user| has_role(state, user))
         }
         Some(Event::AccountPut(account)) => {
-            account.invitation.is_some()
-                && account.invitation != decoded::<Account>(before).invitation
-                && has_role(state, account.id())
+            let old = decoded::<Account>(before);
+            let is_invited = account.invitation.is_some() && account.invitation != old.invitation;
+            (is_invited && has_role(state, account.id())) || (account.is_owner && !old.is_owner)
         }
         Some(Event::GroupPut(group)) => {
             group.role() != AdminRole::Unspecified && group.role != decoded::<Group>(before).role

@@ -2,7 +2,7 @@
 //!
 //! **Invariant:** inviting, resetting, renaming, regrouping or deleting a user needs every permission that the user has or would get.
 
-use super::{local_group, maker, user};
+use super::{account, local_group, maker, sign_out, user};
 use crate::Feature;
 use crate::command::{
     AddUser, ChangeUser, GroupChanges, Invite, Rejected, RejectedCode, UserChange, UserFields, UserNames,
@@ -85,9 +85,39 @@ pub(crate) fn change(draft: &mut Draft, ChangeUser { user, change }: &ChangeUser
             }
         }
         UserChange::Rename(names) => rename(draft, &directory, user, names)?,
+        UserChange::Owner(is_owner) => set_owner(draft, &directory, &user, *is_owner)?,
         UserChange::Delete(()) => user::remove(draft, user),
     }
     Ok(())
+}
+
+fn set_owner(draft: &mut Draft, directory: &Directory, user: &User, is_owner: bool) -> Result<(), Rejected> {
+    draft.need_role(AdminRole::Owner, || "appointing an owner".to_owned())?;
+    let name = &user.user_name;
+    let old = draft.state.by_id::<Account>(user.id()).unwrap_or_default();
+    if old.is_owner == is_owner {
+        return Ok(());
+    }
+    if !is_owner {
+        draft.emit(Event::AccountPut(Account { is_owner, ..old }));
+        // Next to an identity provider, only owners keep an account.
+        if directory.login.is_some() {
+            account::void(draft, user.id());
+        }
+        return Ok(());
+    }
+    if !user.is_enabled() || draft.state.is_held(user.id(), user.vouched_epoch) {
+        return Err(conflict(format!("`{name}` is disabled, or quarantined after a restore")));
+    }
+    // Whoever made a pending invitation knows its link.
+    if old.passkeys.is_empty() && !old.has_password {
+        return Err(conflict(format!(
+            "`{name}` has no passkey or password yet: invite them with `selvedge user reset NAME --owner`"
+        )));
+    }
+    draft.emit(Event::AccountPut(Account { is_owner, ..old }));
+    // A stolen sign-in must not become an owner's.
+    sign_out::everywhere(draft, user.id())
 }
 
 fn rename(draft: &mut Draft, directory: &Directory, user: User, names: &UserNames) -> Result<(), Rejected> {

@@ -9,7 +9,7 @@ use crate::command::{
     SealedField, SetGroupRole, UserFields,
 };
 use crate::decide::cluster::secret;
-use crate::decide::machines::{enrol, phone};
+use crate::decide::machines::{device_approval, enrol, phone};
 use crate::decide::{Draft, check_device_name, check_secret, check_sha256, invalid, not_found};
 use crate::event::{Deleted, Event};
 use crate::id::Id;
@@ -229,6 +229,7 @@ fn enrol_device(draft: &mut Draft, user: &User, settings: &spec::Directory, new:
     }
     let name = if new.name.is_empty() { "unnamed" } else { &new.name };
     check_device_name(draft, name)?;
+    let unapproved = device_approval::is_needed(draft.state, user)?;
     let id = draft.next_id();
     let enrolled_ms = draft.now_ms();
     draft.emit(Event::DevicePut(Device {
@@ -238,6 +239,7 @@ fn enrol_device(draft: &mut Draft, user: &User, settings: &spec::Directory, new:
         key_sha256: new.key_sha256.clone(),
         generation: 1,
         enrolled_ms,
+        unapproved,
         ..Device::default()
     }));
     Ok(id)

@@ -23,6 +23,7 @@ pub(super) mod login;
 mod login_tests;
 pub(super) mod maker;
 pub(super) mod passkey;
+pub(crate) mod password;
 pub(super) mod portal_token;
 pub(super) mod provider_logout;
 #[cfg(test)]

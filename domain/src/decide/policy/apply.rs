@@ -116,6 +116,7 @@ pub(crate) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
     posture::check_unused(draft, deletes.iter().filter(|key| key.kind == Kind::Posture))?;
     super::managed::mark(draft, change, &deletes)?;
     if draft.state.position() != before {
+        super::approval::end_overruled(draft);
         revision::next(draft, &change.reason);
     }
     Ok(())

@@ -1,17 +1,22 @@
 //! Requests for access, and who may answer them.
 //!
 //! **Invariant:** nobody approves their own request.
+//! **Invariant:** a team lead's approval lifts no administrator's deny.
 //! **Invariant:** an approval ends at a time that is stored with it, and with the epoch in which it was requested.
 //! **Invariant:** an approval is for what its owner was shown, and a request is approved once.
 
+use std::cell::LazyCell;
+use std::collections::BTreeSet;
+
 use super::reference;
+use crate::Feature;
 use crate::command::{AnswerAccess, Rejected, RejectedCode, RequestAccess};
 use crate::decide::{Draft, invalid, not_found};
 use crate::event::{Deleted, Event};
 use crate::id::Id;
 use crate::limits::{APPROVAL_MS_DEFAULT, APPROVAL_MS_MAX, REASON_CHARS_MAX, REQUESTS_PER_USER_MAX};
 use crate::permission::Permission;
-use crate::policy::Approval;
+use crate::policy::{Approval, Edits};
 use crate::rows::{AccessRequest, Answer, Group, Reference, Segment, Token, User};
 use crate::state::{Shared, State, Table};
 
@@ -70,8 +75,10 @@ pub(crate) fn answer(draft: &mut Draft, given: &AnswerAccess) -> Result<(), Reje
     // Also checks that the login or token is still valid.
     let is_admin = draft.need(Permission::Manage);
     let is_owner = user.as_ref().is_some_and(|user| draft.state.owns(user, &segment));
+    let by_lead =
+        is_admin.is_err() && !is_owner && user.as_ref().is_some_and(|it| draft.state.answered_as_lead(it)(&segment));
     match is_admin {
-        Err(error) if error.code != RejectedCode::Forbidden || !is_owner => return Err(error),
+        Err(error) if error.code != RejectedCode::Forbidden || !(is_owner || by_lead) => return Err(error),
         _ => {}
     }
     if row.user == Some(author) && given.approved {
@@ -104,6 +111,7 @@ pub(crate) fn answer(draft: &mut Draft, given: &AnswerAccess) -> Result<(), Reje
         until_ms,
         answered_by,
         comment: given.comment.clone(),
+        by_lead,
         ..row
     }));
     Ok(())
@@ -125,6 +133,22 @@ fn check_is_open(row: &AccessRequest, approved: bool, now_ms: u64) -> Result<(),
 pub(crate) fn end_all(draft: &mut Draft, user: Id, why: &str) {
     let now_ms = draft.now_ms();
     end_where(draft, user, "Selvedge", why, |row| row.is_in_force(now_ms) || row.answer() == Answer::Open);
+}
+
+/// After a change of the configuration: ends the leads' approvals that would now lift an administrator's deny.
+pub(crate) fn end_overruled(draft: &mut Draft) {
+    let mut approved: Vec<AccessRequest> = draft.state.sharing(&AccessRequest::approved_by_leads());
+    approved.retain(|row| row.is_in_force(draft.now_ms()));
+    if approved.is_empty() {
+        return;
+    }
+    let denies = Edits::denies_with_approvals(draft.state);
+    let mut segments = BTreeSet::from_iter(approved.iter().filter_map(|row| row.segment));
+    segments.retain(|segment| denies.concern(draft.state, &[*segment].into()));
+    for row in approved.iter().filter(|row| row.segment.is_some_and(|id| segments.contains(&id))) {
+        let why = "an administrator's rule now requires the approval of an owner or administrator";
+        end_where(draft, row.user.unwrap_or_default(), "Selvedge", why, |other| other.id == row.id);
+    }
 }
 
 fn end_where(draft: &mut Draft, user: Id, by: &str, why: &str, ends: impl Fn(&AccessRequest) -> bool) {
@@ -183,6 +207,17 @@ impl State {
         let mut groups = segment.owners.iter().filter_map(|owner| self.owner(owner)).filter(|group| !group.disabled);
         let current = user.clone().at(self.time_ms()).groups;
         groups.any(|group| current.contains(&group.number))
+    }
+
+    /// Tells whether a user may answer the requests for a segment as its team lead, who could also write a policy for it.
+    pub fn answered_as_lead(&self, user: &User) -> impl Fn(&Segment) -> bool + use<'_> {
+        let scope = self.scope_of_user(&user.clone().at(self.time_ms()));
+        let denies = LazyCell::new(|| Edits::denies_with_approvals(self));
+        move |segment| {
+            self.supports(Feature::LeadApprovals)
+                && scope.as_ref().is_some_and(|scope| scope.has_segment(segment))
+                && !denies.concern(self, &[segment.id()].into())
+        }
     }
 
     /// The group whose members own a segment, if it exists.

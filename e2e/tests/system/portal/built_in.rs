@@ -85,7 +85,21 @@ fn a_web_application_is_published_with_one_form_in_a_browser() {
     let mut deployment = Deployment::start(binary(), 1);
     attach(&mut deployment);
     // Creates the connector group, as `setup` does.
-    deployment.ok(&["app", "add", "git.internal:22"]);
+    deployment.ok(&["app", "add", "git", "git.internal:22,443"]);
     deployment.browser_script("publish.js", &[]).run(|_: &str| String::new());
+    wait("the portal", || deployment.get("portals")["portals"][0]["up"] == true);
+}
+
+#[test]
+fn an_existing_application_is_published_by_its_public_name_alone() {
+    let mut deployment = Deployment::start(binary(), 1);
+    attach(&mut deployment);
+    deployment.ok(&["app", "add", "git", "git.internal:22,443"]);
+    for _ in 0..2 {
+        deployment.ok(&["app", "set", "git", "--web", "git.example.com"]);
+    }
+    let published = deployment.get("objects?kind=WebApplication")["objects"].take();
+    assert_eq!(published.as_array().unwrap().len(), 1, "{published}");
+    assert_eq!(published[0]["WebApplication"]["port"], 443);
     wait("the portal", || deployment.get("portals")["portals"][0]["up"] == true);
 }

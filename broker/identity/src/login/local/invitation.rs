@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use super::otp::Seed;
 use super::passkey::Answer;
-use super::password::{CHARS_MAX, CHARS_MIN, Stored};
+use super::password::{CHARS_MIN, Stored, weakness};
 use super::{Entered, check_own_page, directory_of, verified};
 use crate::IdentityContext;
 use crate::login::applications::Applications;
@@ -120,10 +120,8 @@ pub(super) async fn accept(
         }
     } else if !context.cluster.state().is_local_user(&user) {
         return again("This account needs a passkey.");
-    } else if !(CHARS_MIN..=CHARS_MAX).contains(&entered.password.chars().count()) {
-        return again(&format!("The password must have {CHARS_MIN} to {CHARS_MAX} characters."));
-    } else if entered.password.to_lowercase() == user.user_name.to_lowercase() {
-        return again("The password must not be your user name.");
+    } else if let Some(problem) = weakness(&entered.password, &user.user_name) {
+        return again(&problem);
     } else if let Some(step) = choosing.seed.step_of(&entered.code, context.cluster.now_ms()) {
         let stored = Stored::new(&context, &entered.password, choosing.seed.clone()).await?;
         (accept.password, accept.otp_step) = (Some(stored.seal(&context, user.id())?), step);

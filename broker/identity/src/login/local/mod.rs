@@ -10,6 +10,8 @@ pub(super) mod own_passkeys;
 mod passkey;
 pub(super) mod passkey_change;
 mod password;
+pub(super) mod password_change;
+mod recovery;
 mod sign_in;
 
 use axum::http::{HeaderMap, StatusCode, header};
@@ -35,6 +37,8 @@ pub(super) fn routes() -> Vec<Route> {
     vec![
         route("/login/invitation", get(invitation::show).post(invitation::accept)),
         route("/login/local", get(sign_in::show).post(sign_in::submit)),
+        route("/login/forgot", get(recovery::ask).post(recovery::send_link)),
+        route("/login/recover", get(recovery::show).post(recovery::submit)),
         route("/login/passkey.js", get(async || ([(header::CONTENT_TYPE, "text/javascript")], SCRIPT))),
     ]
 }

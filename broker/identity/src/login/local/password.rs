@@ -17,13 +17,21 @@ use crate::IdentityContext;
 use crate::login::terminal::no_randomness;
 
 pub(super) const CHARS_MIN: usize = 12;
-pub(super) const CHARS_MAX: usize = 256;
+const CHARS_MAX: usize = 256;
 /// Hashes that are computed at a time; each takes a core and 19 MiB.
 pub const HASHERS_MAX: usize = 2;
 /// How long a request waits for its turn.
 const TURN_TIMEOUT: Duration = Duration::from_secs(10);
 /// OWASP's recommendation.
 const COST: Cost = Cost { memory_kib: 19 * 1_024, passes: 2 };
+
+/// Why a new password is not acceptable, as a sentence.
+pub(super) fn weakness(password: &str, user_name: &str) -> Option<String> {
+    if !(CHARS_MIN..=CHARS_MAX).contains(&password.chars().count()) {
+        return Some(format!("The password must have {CHARS_MIN} to {CHARS_MAX} characters."));
+    }
+    (password.to_lowercase() == user_name.to_lowercase()).then(|| "The password must not be your user name.".to_owned())
+}
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
 struct Cost {

@@ -37,7 +37,7 @@ use crate::login::{Request, tabs};
 use crate::{IdentityContext, LOGINS_TOTAL};
 
 /// A refused password is answered no sooner, so that the time does not tell which names exist.
-const REFUSAL_DELAY: Duration = Duration::from_millis(1_500);
+pub(super) const REFUSAL_DELAY: Duration = Duration::from_millis(1_500);
 const WRONG: &str = "The user name, password or code is wrong. Each code works once. After five failed attempts, \
      password sign-in is locked for at least 15 minutes.";
 const NOT_CONFIRMED: &str = "the password or code is wrong, or the password is locked after five failed attempts";
@@ -51,6 +51,7 @@ struct Page<'a> {
     problem: &'a str,
     watches_tabs: bool,
     has_passkey_directory: bool,
+    offers_recovery: bool,
 }
 
 #[derive(Deserialize)]
@@ -221,7 +222,12 @@ async fn check_password(
     Err(Refusal::Denied(outcome.to_owned()))
 }
 
-async fn record_use(context: &IdentityContext, user: &User, how: AccountUse, passkey: u32) -> Result<(), Refusal> {
+pub(super) async fn record_use(
+    context: &IdentityContext,
+    user: &User,
+    how: AccountUse,
+    passkey: u32,
+) -> Result<(), Refusal> {
     let body = Body::UseAccount(UseAccount { user: local_user(user), how: Some(how), passkey });
     Ok(context.propose_checked(Asker::BROKER, body, None).await.map(drop)?)
 }
@@ -236,5 +242,10 @@ fn form_with(context: &IdentityContext, request: &Request, user_name: &str, prob
     let watches_tabs = tabs::is_watched(request);
     let challenge = STANDARD.encode(sha256(&state));
     let has_passkey_directory = has_passkey_directory(&context.cluster.state());
-    render(status, "Sign in", &Page { challenge, state, user_name, problem, watches_tabs, has_passkey_directory })
+    let offers_recovery = super::recovery::is_offered(context);
+    render(
+        status,
+        "Sign in",
+        &Page { challenge, state, user_name, problem, watches_tabs, has_passkey_directory, offers_recovery },
+    )
 }

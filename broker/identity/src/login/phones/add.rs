@@ -171,8 +171,9 @@ async fn add(context: &IdentityContext, pending: Pending, entered: Entered) -> R
         networks: configuration.networks.clone(),
     };
     use_once(context, &pending).await?;
-    log_in(context, pending.verified, LogInOn::NewPhone(phone)).await?;
-    setup::page(name, &configuration, generated.as_ref())
+    let login = log_in(context, pending.verified, LogInOn::NewPhone(phone)).await?;
+    let awaits_approval = context.cluster.state().approval_queue().any(|id| Some(id) == login.device);
+    setup::page(name, &configuration, generated.as_ref(), awaits_approval)
 }
 
 /// Remembers the sign-in like the code of a login, which lasts until the sign-in is no longer fresh.

@@ -22,10 +22,16 @@ struct Page {
     /// An `svg` element; empty if the browser draws it, and `None` if the configuration is too long.
     qr: Option<String>,
     file_base64: String,
+    awaits_approval: bool,
 }
 
 /// Without `keys`, the browser has the private key, and `add.js` completes the page.
-pub(super) fn page(name: &str, configuration: &Configuration, keys: Option<&KeyPair>) -> Result<Response, Problem> {
+pub(super) fn page(
+    name: &str,
+    configuration: &Configuration,
+    keys: Option<&KeyPair>,
+    awaits_approval: bool,
+) -> Result<Response, Problem> {
     let private_key = keys.map_or_else(String::new, |keys| STANDARD.encode(keys.private.as_slice()));
     let text = configuration.render(&private_key);
     let qr = match keys {
@@ -33,7 +39,11 @@ pub(super) fn page(name: &str, configuration: &Configuration, keys: Option<&KeyP
         Some(_) => Some(qr_svg(&text)?),
         None => Some(String::new()),
     };
-    Ok(render(StatusCode::OK, &format!("Set up {name}"), &Page { qr, file_base64: STANDARD.encode(text) }))
+    Ok(render(
+        StatusCode::OK,
+        &format!("Set up {name}"),
+        &Page { qr, file_base64: STANDARD.encode(text), awaits_approval },
+    ))
 }
 
 fn qr_svg(text: &str) -> Result<String, Problem> {
@@ -58,7 +68,7 @@ mod tests {
             networks: (0..200).map(|number| format!("10.{number}.0.0/24")).collect(),
             search: Vec::new(),
         };
-        let page = page("Pixel", &configuration, None).unwrap();
+        let page = page("Pixel", &configuration, None, false).unwrap();
         assert_eq!(page.status(), StatusCode::OK);
         let body = axum::body::to_bytes(page.into_body(), usize::MAX).await.unwrap();
         let text = String::from_utf8_lossy(&body);

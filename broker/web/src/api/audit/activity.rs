@@ -41,7 +41,12 @@ pub async fn of(ask: &Ask, query: &ActivityQuery) -> Result<Activity, Problem> {
     let from_ms = (ask.context.cluster.now_ms() / step_ms + 1).saturating_sub(steps) * step_ms;
     // Also for an unknown subject: only those who may read are told that it does not exist.
     let subject = found.as_ref().map_or(CLUSTER, |(subject, _)| subject).to_owned();
-    let request = TotalsRequest { subject, span: Some(Span { period: query.period, from_ms }), last_activity: false };
+    let request = TotalsRequest {
+        subject,
+        span: Some(Span { period: query.period, from_ms }),
+        last_activity: false,
+        traffic_from_ms: None,
+    };
     let answers = collect(ask, &request, ANSWER_TIMEOUT).await?;
     let (_, name) = found?;
     let mut sums = vec![Counts::default(); steps as usize];

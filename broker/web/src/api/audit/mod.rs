@@ -10,6 +10,7 @@ pub(super) mod past;
 mod period;
 pub(super) mod receivers;
 pub mod review;
+pub mod top;
 pub(super) mod totals;
 
 use std::sync::Arc;

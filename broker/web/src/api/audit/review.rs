@@ -70,8 +70,12 @@ pub async fn of_past(ask: &Ask, PastReview { subject, until, since }: PastReview
     let until = until.or_else(|| since.map(|_| time(context.cluster.now_ms())));
     if until.is_some() {
         // Before any work is done for the caller.
-        collect(ask, &TotalsRequest { subject: "-".to_owned(), span: None, last_activity: false }, ANSWER_TIMEOUT)
-            .await?;
+        collect(
+            ask,
+            &TotalsRequest { subject: "-".to_owned(), span: None, last_activity: false, traffic_from_ms: None },
+            ANSWER_TIMEOUT,
+        )
+        .await?;
     }
     let state = past::state(context, None, context.newest().await?, until.as_deref()).await?;
     let removed = state.rows::<Broker>().filter(|row| row.removed);
@@ -163,7 +167,12 @@ pub async fn signed(context: &Context, review: Review) -> Result<SignedReview, P
 
 /// Asks every broker, and notes in the review what the answers lack.
 pub(crate) async fn recorded(ask: &Ask, subject: String, review: &mut Review) -> Result<Recorded, Problem> {
-    let answers = collect(ask, &TotalsRequest { subject, span: None, last_activity: false }, ANSWER_TIMEOUT).await?;
+    let answers = collect(
+        ask,
+        &TotalsRequest { subject, span: None, last_activity: false, traffic_from_ms: None },
+        ANSWER_TIMEOUT,
+    )
+    .await?;
     review.missing.extend(answers.missing);
     let mut all = Recorded::default();
     for (broker, view) in answers.given {

@@ -23,7 +23,7 @@ use crate::Context;
 use crate::ask::{Answers, Ask, Refused};
 
 /// Which totals to return.
-#[derive(Serialize, Deserialize, ToSchema)]
+#[derive(Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct TotalsRequest {
     /// `cluster`, `Segment/name` in lower case, `connector/ID`, `user/ID`, `workload/ID`, or the name of a user.
@@ -33,6 +33,9 @@ pub(crate) struct TotalsRequest {
     /// Return the last activity of every user instead.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub last_activity: bool,
+    /// Return the subjects with the most traffic since the start of this day instead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub traffic_from_ms: Option<u64>,
 }
 
 /// A period with its beginning.
@@ -68,6 +71,9 @@ pub(crate) struct TotalsView {
     /// The last sign-in or session, by principal.
     #[serde(default)]
     pub last_activity_ms: BTreeMap<String, u64>,
+    /// Bytes of the first principals and applications.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub traffic: BTreeMap<String, u64>,
 }
 
 /// Returns the responding broker's part of `GET /activity` or `POST /review`.
@@ -84,7 +90,7 @@ pub(crate) async fn totals(
 
 fn read(
     context: &Context,
-    TotalsRequest { subject, span, last_activity }: &TotalsRequest,
+    TotalsRequest { subject, span, last_activity, traffic_from_ms }: &TotalsRequest,
 ) -> Result<TotalsView, selvedge_storage::Error> {
     let now_ms = context.cluster.now_ms();
     // First, so that a session that ends meanwhile is in one or the other.
@@ -100,6 +106,10 @@ fn read(
     let current = is_counted && !is_owed;
     let Progress { since_ms, gap_ms, .. } = store.progress()?;
     let mut view = TotalsView { current, since_ms: since_ms.unwrap_or(now_ms), gap_ms, ..TotalsView::default() };
+    if let Some(from_ms) = traffic_from_ms {
+        view.traffic = super::top::reported(store.traffic(*from_ms)?);
+        return Ok(view);
+    }
     if *last_activity {
         view.last_activity_ms = store.last_activity()?;
         view.last_activity_ms.extend(open.into_iter().map(|principal| (principal, now_ms)));
@@ -168,7 +178,7 @@ pub(crate) async fn collect(
 ) -> Result<Answers<TotalsView>, Refused> {
     let Answers { mut given, .. } = ask.send::<TotalsView>("POST", "/api/v1/totals", request, timeout).await?;
     let state = ask.context.cluster.state();
-    if request.span.is_none() && !request.last_activity {
+    if request.span.is_none() && !request.last_activity && request.traffic_from_ms.is_none() {
         let names = LazyCell::new(|| Names::new(&state));
         for (_, view) in given.iter_mut().filter(|(_, view)| view.ambiguous_names.is_none()) {
             let last = std::mem::take(&mut view.uses);

@@ -1,15 +1,21 @@
-//! Lists devices.
+//! Lists and approves devices.
 
 use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use selvedge_api::machines::{DeviceList, DeviceView};
+use axum::http::StatusCode;
+use axum::response::Response;
+use selvedge_api::change::ChangedInfo;
+use selvedge_api::machines::{ApproveDevice, DeviceList, DeviceView};
 use selvedge_broker_context::Problem;
-use selvedge_broker_context::input::Params;
+use selvedge_broker_context::auth::Caller;
+use selvedge_broker_context::change::Wanted;
+use selvedge_broker_context::input::{Input, Params};
 use selvedge_broker_context::read::Seen;
+use selvedge_domain::command::Subject;
 use selvedge_domain::rows::{Device, User};
-use selvedge_domain::{Feature, State as Applied};
+use selvedge_domain::{Body, Feature, State as Applied};
 use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};
 
@@ -61,6 +67,7 @@ enum DeviceStatus {
     Revoked,
     Quarantined,
     Disabled,
+    Unapproved,
     SignedIn,
     SignedOut,
 }
@@ -77,6 +84,23 @@ pub(crate) async fn devices(
     listing.await.map_err(|error| Problem::internal(&error))?.map(Json)
 }
 
+/// Approves a device, so that its user can reach applications from it.
+#[utoipa::path(post, operation_id = "approve_device", path = "/api/v1/devices/approve", tag = "identity",
+    request_body = ApproveDevice, responses((status = 200, body = ChangedInfo), (status = 404, body = Problem)))]
+pub(crate) async fn approve(
+    State(context): State<Arc<Context>>,
+    caller: Caller,
+    wanted: Wanted,
+    Input(ApproveDevice { device }): Input<ApproveDevice>,
+) -> Result<Response, Problem> {
+    let Subject::Device(id) = super::ends::subject(&*context.newest().await?, &format!("device/{device}"))? else {
+        return Err(Problem::not_found("device not found"));
+    };
+    let changed =
+        context.change(&caller, &wanted, "device.approve", &format!("device/{id}"), Body::ApproveDevice(id)).await?;
+    Ok(changed.answer(StatusCode::OK, changed.info(&context)))
+}
+
 /// Slow: may scan all devices.
 fn list(context: &Context, state: &Applied, which: &WhichDevices) -> Result<DeviceList, Problem> {
     if which.unseen_days.is_some() && !state.supports(Feature::Sightings) {
@@ -91,6 +115,9 @@ fn list(context: &Context, state: &Applied, which: &WhichDevices) -> Result<Devi
             Box::new(own.into_iter())
         }
         (None, Some(id)) => Box::new(state.by_id::<Device>(id).into_iter()),
+        (None, None) if which.status == Some(DeviceStatus::Unapproved) => {
+            Box::new(state.approval_queue().filter_map(|id| state.by_id(id)))
+        }
         (None, None) => Box::new(state.rows_after::<Device>(after)),
     };
     let now_ms = context.cluster.now_ms();
@@ -143,6 +170,8 @@ fn status(state: &Applied, device: &Device) -> DeviceStatus {
         DeviceStatus::Quarantined
     } else if device.disabled {
         DeviceStatus::Disabled
+    } else if device.unapproved {
+        DeviceStatus::Unapproved
     } else if state.login_on(device.id()).is_some_and(|login| state.user_in(&login).is_some()) {
         DeviceStatus::SignedIn
     } else {
@@ -176,6 +205,7 @@ fn view(context: &Context, state: &Applied, device: Device) -> DeviceView {
         enrolled_ms: device.enrolled_ms,
         revoked: device.revoked,
         disabled: device.disabled,
+        unapproved: device.unapproved,
     }
 }
 

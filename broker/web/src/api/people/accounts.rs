@@ -7,7 +7,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use selvedge_api::change::ChangedInfo;
 use selvedge_api::invitations::{Invitee, is_list};
-use selvedge_api::people::{Invited, NewUser, Regrouped, UserGroups, UserRename, UserReset, WhichLocalUser};
+use selvedge_api::people::{Invited, NewUser, Regrouped, UserGroups, UserOwner, UserRename, UserReset, WhichLocalUser};
 use selvedge_broker_context::Problem;
 use selvedge_broker_context::auth::Caller;
 use selvedge_broker_context::bearer::{new_secret, sha256};
@@ -165,6 +165,24 @@ pub(crate) async fn rename(
     Ok(changed.answer(StatusCode::OK, changed.info(&context)))
 }
 
+/// Makes a local user an owner, or removes that role. They keep their passkeys and password; a new owner is signed out.
+#[utoipa::path(post, operation_id = "set_owner", path = "/api/v1/users/owner", tag = "identity", request_body = UserOwner,
+    responses((status = 200, body = ChangedInfo), (status = 404, body = Problem), (status = 409, body = Problem)))]
+pub(crate) async fn set_owner(
+    State(context): State<Arc<Context>>,
+    caller: Caller,
+    wanted: Wanted,
+    Input(UserOwner { user, owner }): Input<UserOwner>,
+) -> Result<Response, Problem> {
+    let (user, changed) = change(&context, &caller, &wanted, &user, UserChange::Owner(owner)).await?;
+    Ok(match owner {
+        true => changed.answer(StatusCode::OK, changed.info(&context)),
+        false => {
+            changed.answer(StatusCode::OK, super::made::changed_maker(&context, &caller, user, changed.info(&context)))
+        }
+    })
+}
+
 /// Unlocks a local user's account.
 #[utoipa::path(post, operation_id = "unlock_user", path = "/api/v1/users/unlock", tag = "identity", request_body = WhichLocalUser,
     responses((status = 200, body = ChangedInfo), (status = 404, body = Problem)))]
@@ -221,6 +239,8 @@ async fn change(
         UserChange::Reset(_) => "user.reset",
         UserChange::Groups(_) => "user.groups",
         UserChange::Rename(_) => "user.rename",
+        UserChange::Owner(true) => "user.make_owner",
+        UserChange::Owner(false) => "user.remove_owner",
         UserChange::Unlock(()) => "user.unlock",
         UserChange::Delete(()) => "user.delete",
     };

@@ -46,6 +46,14 @@ pub(crate) fn check_imported(state: &State, name: &str, finds_typos: bool) -> Re
     }))
 }
 
+/// The existing group that somebody probably meant, if this name would create a new one.
+pub fn mistyped_group(state: &State, name: &str) -> Option<String> {
+    if !state.editable_group_ids(name).is_empty() || state.group_named(name).is_ok() {
+        return None;
+    }
+    probably_meant(name, &unresolved::names(state, "Group"))
+}
+
 fn check_new(name: &str) -> Result<(), Problem> {
     if let Some(hidden) = name.chars().find(|c| is_invisible(*c)) {
         let code = u32::from(hidden);

@@ -13,6 +13,7 @@ pub(crate) mod leads;
 pub(super) mod logins;
 pub(super) mod made;
 pub(super) mod portal_tokens;
+pub(super) mod requestable;
 pub(super) mod requests;
 pub(super) mod sync;
 pub mod user_export;

@@ -1,6 +1,6 @@
 //! Requests for access that somebody has to approve.
 //!
-//! Any user may make them, see their own, and answer those for applications that they own.
+//! Any user may make them, see their own, and answer those for applications that they own or lead.
 
 use std::sync::Arc;
 
@@ -37,11 +37,16 @@ pub(crate) async fn list(State(context): State<Arc<Context>>, Seen(state): Seen,
     };
     let (sees_all, manages) = (may(Permission::Read), may(Permission::Manage));
     let reader = user_of(&caller).and_then(|id| state.by_id::<User>(id));
+    let lead = reader.as_ref().filter(|_| may(Permission::Lead));
+    let scope = lead.and_then(|lead| state.scope_of_user(lead));
+    let answered_as_lead = lead.map(|lead| state.answered_as_lead(lead));
     let view = |row: AccessRequest| {
         let segment = state.by_id::<Segment>(row.segment?)?;
         let own = reader.as_ref().is_some_and(|reader| row.user == Some(reader.id()));
         let owns = reader.as_ref().is_some_and(|reader| state.owns(reader, &segment));
-        (sees_all || own || owns).then(|| RequestView {
+        let leads = scope.as_ref().is_some_and(|scope| scope.has_segment(&segment));
+        let may_answer = manages || owns || answered_as_lead.as_ref().is_some_and(|is_answered| is_answered(&segment));
+        (sees_all || own || owns || leads).then(|| RequestView {
             id: row.id().to_string(),
             user: row.user.and_then(|id| state.by_id::<User>(id)).map(|user| user.user_name).unwrap_or_default(),
             segment: segment.name,
@@ -52,7 +57,7 @@ pub(crate) async fn list(State(context): State<Arc<Context>>, Seen(state): Seen,
             until_ms: row.until_ms,
             in_force: row.is_in_force(now_ms),
             own,
-            can_answer: (manages || owns) && !own,
+            can_answer: may_answer && !own,
             target: row.target,
             reason: row.reason,
             answered_by: row.answered_by,
@@ -66,7 +71,7 @@ pub(crate) async fn list(State(context): State<Arc<Context>>, Seen(state): Seen,
 }
 
 /// The user behind a login.
-fn user_of(caller: &Caller) -> Option<Id> {
+pub(super) fn user_of(caller: &Caller) -> Option<Id> {
     (caller.actor.kind == ActorKind::Login).then_some(caller.id)
 }
 
@@ -85,7 +90,8 @@ pub(crate) async fn create(
     });
     let endpoint = endpoint.ok_or_else(|| Problem::invalid("`target` must be `HOST:PORT`"))?;
     let state = context.newest().await?;
-    let segment = lacks_approval(&context, &state, user, &endpoint)?;
+    let each = on_each_device(&context, &state, Principal::User(user))?;
+    let segment = lacks_approval(&context, &state, user, &each, &endpoint);
     // The same for denied and unknown applications.
     let segment =
         segment.ok_or_else(|| Problem::not_found("application not found, or you cannot request access to it"))?;
@@ -101,13 +107,16 @@ pub(crate) async fn create(
 }
 
 /// The segment whose owners have to approve a user's access; none if access lacks something else, or nothing.
-fn lacks_approval(context: &Context, state: &Applied, user: Id, endpoint: &Endpoint) -> Result<Option<Id>, Problem> {
-    let (principal, indexes) = (Principal::User(user), context.decider.indexes(state));
-    let Some(matched) = indexes.segments.matched(endpoint).into_iter().next() else { return Ok(None) };
-    let each = on_each_device(context, state, principal)?;
-    let allows = |one: &Circumstances| context.decider.decide(state, principal, endpoint, one).allowed;
-    let lacks = each.iter().any(|one| !allows(one) && allows(&one.with_approval(matched.segment)));
-    Ok(lacks.then_some(matched.segment))
+pub(super) fn lacks_approval(
+    context: &Context,
+    state: &Applied,
+    user: Id,
+    each: &[Circumstances],
+    endpoint: &Endpoint,
+) -> Option<Id> {
+    let matched = context.decider.indexes(state).segments.matched(endpoint).into_iter().next()?;
+    let allows = |one: &Circumstances| context.decider.decide(state, Principal::User(user), endpoint, one).allowed;
+    each.iter().any(|one| !allows(one) && allows(&one.with_approval(matched.segment))).then_some(matched.segment)
 }
 
 /// Approves or denies an access request, or revokes an approval.

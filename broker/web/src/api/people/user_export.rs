@@ -35,7 +35,7 @@ pub(crate) async fn export(
 
 /// Makes an export. Its question to the brokers checks the caller's credential.
 pub async fn of(ask: &Ask, filter: UserFilter) -> Result<UserExport, Problem> {
-    let request = TotalsRequest { subject: CLUSTER.to_owned(), span: None, last_activity: true };
+    let request = TotalsRequest { subject: CLUSTER.to_owned(), span: None, last_activity: true, traffic_from_ms: None };
     let Answers { given, missing } = collect(ask, &request, ANSWER_TIMEOUT).await?;
     let state = ask.context.newest().await?;
     let caveats = state.rows::<Broker>().filter(|row| row.removed).map(|row| removed_broker_note(&row.name)).collect();

@@ -14,7 +14,7 @@ use selvedge_domain::State as Applied;
 use selvedge_domain::name::{Host, Pattern};
 use selvedge_domain::policy::{self, Context as Circumstances, Principal};
 use selvedge_domain::rows::{
-    Directory, PortRange, PortalToken, Posture, Segment, Transport, User, WebApplication, Workload,
+    Device, Directory, PortRange, PortalToken, Posture, Segment, Transport, User, WebApplication, Workload,
 };
 use selvedge_domain::segment::{Endpoint, parse_network, transport_name};
 use serde::Deserialize;
@@ -93,7 +93,9 @@ pub(crate) fn on_each_device(
         }
     };
     let logins = state.logins_of(user).into_iter().filter(|login| state.user_in(login).is_some());
-    let devices = Vec::from_iter(logins.filter_map(|login| login.device));
+    // A user whose only device waits for approval is like one who has none yet.
+    let is_approved = |id: &_| state.by_id::<Device>(*id).is_none_or(|device| !device.unapproved);
+    let devices = Vec::from_iter(logins.filter_map(|login| login.device).filter(is_approved));
     let mut each = Vec::new();
     for device in &devices {
         // The user can sign in again at any time.

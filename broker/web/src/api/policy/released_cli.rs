@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use axum::http::{HeaderMap, header};
 use selvedge_broker_context::Problem;
 use selvedge_domain::State;
-use selvedge_domain::rows::{PortalGroup, Region, Segment};
+use selvedge_domain::rows::{Organisation, PortalGroup, Region, Segment};
 use selvedge_domain::spec::{Key, Kind, Object};
 use selvedge_domain::state::IndexKey;
 
@@ -61,6 +61,11 @@ pub(crate) fn keep_version_5(state: &State, object: &mut Object) -> Option<()> {
         }
         Object::PortalGroup(it) => it.region = state.find::<PortalGroup>(IndexKey::name(&it.name))?.spec.region,
         Object::Region(it) => it.audit_boundary = state.find::<Region>(IndexKey::name(&it.name))?.audit_boundary,
+        Object::Organisation(it) => {
+            let old = state.rows::<Organisation>().next()?.spec;
+            it.approve_devices = old.approve_devices;
+            it.password_recovery = old.password_recovery;
+        }
         _ => {}
     }
     Some(())

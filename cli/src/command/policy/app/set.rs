@@ -1,9 +1,11 @@
-//! `selvedge app set`: changes an application's hosts, ports, connectors or routing.
+//! `selvedge app set`: changes an application's hosts, ports, connectors or routing, or gives it a public name.
 
 use std::process::ExitCode;
 
 use anyhow::{Context as _, bail};
 use selvedge_api::config::ApplyRequest;
+use selvedge_api::machines::PortalList;
+use selvedge_api::publish::{Publication, for_browsers};
 use selvedge_domain::dependents::Deletion;
 use selvedge_domain::name::Host;
 use selvedge_domain::spec::{Key, Kind, Object, Segment};
@@ -34,6 +36,12 @@ pub struct Set {
     /// Connector group that reaches it; may be repeated
     #[arg(long, aliases = ["connector", "connector-group"], group = "what", value_name = "GROUP")]
     connectors: Vec<String>,
+    /// Let browsers open it under this public host name, through a portal
+    #[arg(long, group = "what", value_name = "NAME")]
+    web: Option<String>,
+    /// With `--web`: the portal group (default: the only one, or the built-in portal)
+    #[arg(long, value_name = "GROUP", requires = "web")]
+    portal_group: Option<String>,
     #[command(flatten)]
     routing: routing::Routing,
     /// Change the hosts even if another application, such as a wildcard or a network, covers an old or new one
@@ -54,9 +62,22 @@ pub(crate) async fn run(args: Set, global: &Global) -> anyhow::Result<ExitCode> 
     if !app.internet && led_groups(&client).await?.is_empty() {
         objects.extend(args.host.iter().filter_map(|host| missing_zone(&existing.objects, host)));
     }
+    let mut notes = Vec::new();
+    if let Some(hostname) = &args.web {
+        let mut application = for_browsers(&app, hostname, &existing.objects);
+        if let Some(group) = &args.portal_group {
+            application.portal_group.clone_from(group);
+        }
+        let portals: PortalList = client.read("/api/v1/portals", &[]).await?;
+        let publication = Publication::plan(application, &existing.objects, &portals).map_err(anyhow::Error::msg)?;
+        objects.extend(publication.objects);
+        notes = publication.notes;
+    }
     objects.push(Object::Segment(app));
     let request = ApplyRequest { objects, expect_revision: Some(existing.revision), ..ApplyRequest::default() };
-    args.change.apply(&client, request).await
+    let exit = args.change.apply(&client, request).await?;
+    notes.iter().for_each(|note| command::warn(output::clean(&format!("note: {note}"))));
+    Ok(exit)
 }
 
 impl Set {
