@@ -84,4 +84,18 @@ write_image() {
     --config.entrypoint /usr/bin/selvedge --config.workingdir /var/lib/selvedge --config.volume /var/lib/selvedge \
     --config.env PATH=/usr/bin --config.env HOME=/var/lib/selvedge --config.label "org.opencontainers.image.version=$version"
   "$umoci" gc --layout oci
+  name_for_docker localhost/selvedge:latest
+}
+
+# name_for_docker NAME: lets `docker load` read ./oci. Its classic image store needs a manifest of its own.
+name_for_docker() {
+  local jq manifest
+  jq="$(tool jq)"
+  manifest="oci/blobs/$("$jq" -r '.manifests[0].digest | sub(":"; "/")' oci/index.json)"
+  # shellcheck disable=SC2016 # variables of jq
+  "$jq" -c --arg name "$1" 'def path: "blobs/" + (.digest | sub(":"; "/"));
+    [{Config: (.config | path), RepoTags: [$name], Layers: [.layers[] | path]}]' "$manifest" >oci/manifest.json
+  # shellcheck disable=SC2016
+  "$jq" -c --arg name "$1" '.manifests[0].annotations["io.containerd.image.name"] = $name' oci/index.json >index.json
+  mv index.json oci/index.json
 }

@@ -1,4 +1,4 @@
-# Sourced before each part, in new namespaces: a server, another host, DNS, an ACME CA, a wiki and `docker compose`.
+# Sourced before each part, in new namespaces: a server, another host, DNS, an ACME CA, a wiki and Docker Engine.
 # shellcheck shell=bash
 set -euo pipefail
 
@@ -6,10 +6,13 @@ server=192.0.2.1 wiki=10.20.0.5 acme=https://acme.example.com:14000/dir scratch=
 
 tool() { "${root:?}/scripts/tool" --installed "$1"; }
 step() { echo "---- $*"; }
-outside() { nsenter --net=/run/netns/outside "$@"; }
+outside() { DOCKER_HOST=unix:///run/outside.sock nsenter --net=/run/netns/outside "$@"; }
+
+# Prints the logs of all containers of this server's engine, or with `outside`, of the other host's.
+logs() { for id in $("$@" docker ps --all --quiet); do "$@" docker logs "$id" 2>&1; done; }
 
 fail() {
-  tail -n 15 "$scratch"/engine/*/log >&2 || true
+  logs | tail -n 40 >&2 || true
   echo "FAILED: $*" >&2
   exit 1
 }
@@ -41,14 +44,19 @@ start_cluster() { from_page docs/how-to/run-with-compose.md SELVEDGE_NAME=; }
 
 start_network() {
   mount -t tmpfs none /run
-  # crun does not support a mix of cgroup versions.
+  # Docker also writes kernel settings that hold for the whole machine. Only those of this network stay writable.
+  mount --bind /proc/sys/net /proc/sys/net
+  mount --rbind /proc/sys /proc/sys
+  mount -o remount,bind,ro /proc/sys
+  mount -t overlay none -o "lowerdir=$(dirname "$(tool docker)")/root/usr:/usr" /usr
+  mount -t tmpfs none /opt
   mount -t tmpfs none /sys/fs/cgroup
   mount -t cgroup2 none /sys/fs/cgroup
   # Programs that run outside containers must not change this machine's files.
   mkdir /run/etc /run/etc.work
   mount -t overlay none -o lowerdir=/etc,upperdir=/run/etc,workdir=/run/etc.work /etc
   mount -t tmpfs none /var/lib
-  rm -rf /etc/resolv.conf /etc/hosts /etc/selvedge
+  rm -rf /etc/resolv.conf /etc/hosts /etc/selvedge /etc/docker
   echo "nameserver $server" >/etc/resolv.conf
   echo '127.0.0.1 localhost' >/etc/hosts
   ip link set lo up
@@ -58,7 +66,6 @@ start_network() {
   ip address add $server/24 dev public
   ip link set public up
   printf '%s\n' 'link set lo up' 'address add 192.0.2.2/24 dev eth0' 'link set eth0 up' | outside ip -batch -
-  echo 1 | tee /proc/sys/net/ipv4/{ip_forward,conf/all/route_localnet} >/dev/null
   "$(tool dnsmasq)" --no-daemon --conf-file=/dev/null --no-resolv --no-hosts --bind-interfaces --listen-address=$server \
     --address=/partners.example.com/192.0.2.3 \
     --local=/#/ --address=/example.com/$server --local=/example.com/ --host-record=wiki.internal,$wiki &>dns.log &
@@ -79,11 +86,31 @@ start_acme() {
   echo "SELVEDGE_ACME_DIRECTORY=$acme" >.env
 }
 
-mkdir bin engine
-for name in crun docker-compose nft; do PATH="$(dirname "$(tool $name)"):$PATH"; done
+# start_engine NAME [outside]: starts Docker, and loads the image as the page says. It then gets the test's CA.
+start_engine() {
+  local name=$1 dir=$scratch/engines/$1
+  shift
+  mkdir -p "$dir"
+  "$@" dockerd --host "unix:///run/$name.sock" --data-root "$dir/data" --exec-root "/run/$name" --pidfile "/run/$name.pid" \
+    --exec-opt native.cgroupdriver=cgroupfs --cgroup-parent "/$name" &>"$scratch/$name.log" &
+  eventually "$@" docker info
+  (cd "${images:?}" && DOCKER_HOST=unix:///run/$name.sock from_page docs/how-to/run-with-compose.md 'docker load')
+  mkdir "$dir/context"
+  install -m 644 "$scratch/roots.crt" "$dir/context"
+  printf '%s\n' 'FROM localhost/selvedge' 'COPY roots.crt /etc/ssl/certs/ca-certificates.crt' >"$dir/context/Dockerfile"
+  "$@" docker build --quiet --tag localhost/selvedge "$dir/context"
+}
+
+mkdir -p bin docker/cli-plugins
+for name in jq nft; do PATH="$(dirname "$(tool $name)"):$PATH"; done
+ln -s "$(dirname "$(tool docker-compose)")/root/bin/docker-compose" docker/cli-plugins
+# These appear when the tool is mounted over /usr, and must win over any of this machine.
+ln -s /usr/bin/{containerd,docker,runc} /usr/sbin/dockerd bin
 ln -s "${program:?}" bin/selvedge
-ln -s "$root/e2e/tests/compose/docker.py" bin/docker
+ln -s /usr/sbin/xtables-nft-multi bin/iptables
 printf '#!/bin/sh\nexec "$@"\n' | install /dev/stdin bin/sudo
-export PATH="$scratch/bin:$PATH" SELVEDGE_HOME="$scratch/home" engine="$scratch/engine"
+export PATH="$scratch/bin:$PATH:/usr/sbin" SELVEDGE_HOME="$scratch/home"
+export DOCKER_HOST=unix:///run/server.sock DOCKER_CONFIG="$scratch/docker"
 start_network
 start_acme
+start_engine server
