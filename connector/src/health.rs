@@ -175,6 +175,14 @@ impl Health {
         wanted.values().flat_map(|wanted| &wanted.always).chain(on_access).cloned().collect()
     }
 
+    /// The targets that are up, of those that a new process checks too.
+    fn reached(&self) -> BTreeSet<String> {
+        let (wanted, found) = (self.wanted.lock(), self.found.lock());
+        let up = found.iter().filter(|(_, found)| matches!(found, Found::Up(_))).map(|(key, _)| key);
+        let always = up.filter(|key| wanted.values().any(|wanted| wanted.always.contains(*key)));
+        always.map(|(host, port)| format!("{host}:{port}")).collect()
+    }
+
     fn record(&self, key: &Key, found: Found) {
         let before = self.found.lock().insert(key.clone(), found);
         let is_up = |found| matches!(found, Found::Up(_));
@@ -270,6 +278,7 @@ async fn report_changes(role: &Arc<Role>) {
         }
         while tasks.try_join_next().is_some() {}
         report(role, &mut reported);
+        role.links.set_reached(role.health.reached());
         let count = |is: fn(&Found) -> bool| role.health.found.lock().values().filter(|found| is(found)).count();
         let now = (count(|found| *found == Found::Down), count(|found| *found == Found::NotAllowed));
         if std::mem::replace(&mut counted, now) != now {

@@ -30,7 +30,8 @@ overrides:
     depends: [libc6 (>= 2.28)]
     recommends: [ca-certificates]
   rpm:
-    depends: [libc.so.6(GLIBC_2.28)(64bit)]
+    # The updater unpacks a release with tar, which minimal installations lack.
+    depends: [libc.so.6(GLIBC_2.28)(64bit), tar]
     recommends: [ca-certificates]
 deb:
   # Debian 11's dpkg cannot read zstd.

@@ -47,6 +47,8 @@ features! {
         LeadApprovals,
         /// Local users change their own passwords.
         OwnPasswords,
+        /// The organisation sets how long local sign-ins last, also those that exist.
+        LocalLoginLife,
     }
     4 => {
         /// An audit record of a change has the row as it was before.

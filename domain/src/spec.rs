@@ -116,7 +116,7 @@ impl Object {
             }
             Self::PortalGroup(it) => !it.region.is_empty(),
             Self::Region(it) => !it.audit_boundary.is_empty(),
-            Self::Organisation(it) => it.approve_devices || it.password_recovery,
+            Self::Organisation(it) => it.approve_devices || it.password_recovery || it.login_life_s != 0,
             Self::Group(it) => it.prune.is_some(),
             Self::Policy(it) => !it.delegated_to.is_empty(),
             _ => false,

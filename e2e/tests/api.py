@@ -141,6 +141,8 @@ def succeed():
     call("POST /users/owner", {**eve, "owner": False})
     call("GET /users/logins", **eve)
     call("POST /users/import", {"list": "fay@local.example"})
+    call("POST /users/add", {"user_name": "twin@local.example"})
+    call("POST /users/merge", {"user": "twin@local.example", "into": ann})
     call("GET /users/import/progress")
     call("POST /users/resend", {"all": True})
     call("POST /users/export", {})

@@ -6,6 +6,8 @@ use parking_lot::Mutex;
 
 /// Stands in for a host name, for problems with serving phones.
 pub(super) const PHONES: &str = "(phones)";
+/// The same for problems with the names that phones need.
+pub(super) const PHONE_DNS: &str = "(phone names)";
 
 /// By the public host name of an application; the portal's own has the empty name, and so comes first.
 #[derive(Default)]
@@ -24,7 +26,7 @@ impl Troubles {
     /// The first problem, and how many more there are. Forgets those of applications that are gone.
     pub(super) fn summary(&self, exists: impl Fn(&str) -> bool) -> Option<String> {
         let mut all = self.0.lock();
-        all.retain(|hostname, _| hostname.is_empty() || hostname == PHONES || exists(hostname));
+        all.retain(|hostname, _| ["", PHONES, PHONE_DNS].contains(&hostname.as_str()) || exists(hostname));
         let first = all.values().next()?;
         Some(if all.len() == 1 { first.clone() } else { format!("{} problems, first: {first}", all.len()) })
     }

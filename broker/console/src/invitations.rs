@@ -1,10 +1,13 @@
 //! Importing users and resending invitations: the form, the preview and the result.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use askama::Template;
 use axum::Json;
 use axum::extract::{FromRequest as _, Request};
 use axum::http::StatusCode;
 use axum::response::Response;
+use selvedge_api::import_columns::{ColumnMeaning, ImportColumn};
 use selvedge_api::invitations::{ImportProgress, Invitations, UserImport, UserResend};
 use selvedge_broker_web::ask::Refused;
 use selvedge_broker_web::login::console_page;
@@ -36,6 +39,8 @@ pub(super) struct Entered {
     pub no_mail: bool,
     pub step: Step,
     pub next: String,
+    /// The columns whose meaning the administrator has chosen, as lines of `TITLE=MEANING`.
+    pub columns: String,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize)]
@@ -56,6 +61,33 @@ struct Page {
 }
 
 impl Page {
+    /// The options for a column: each with its form value and label. That of its current meaning is empty.
+    fn meanings(&self, column: &ImportColumn) -> [(String, &'static str); 11] {
+        ColumnMeaning::ALL.map(|meaning| {
+            let label = match meaning {
+                ColumnMeaning::Email => "Email",
+                ColumnMeaning::UserName => "User name",
+                ColumnMeaning::Name => "Name",
+                ColumnMeaning::FirstName => "First name",
+                ColumnMeaning::LastName => "Last name",
+                ColumnMeaning::Groups => "Groups",
+                ColumnMeaning::EndDate => "End date",
+                ColumnMeaning::AccountExpiry => "Account expiry",
+                ColumnMeaning::Status => "Status: skip unless active",
+                ColumnMeaning::Disabled => "Disabled: skip if yes",
+                ColumnMeaning::Ignored => "Ignored",
+            };
+            (
+                if meaning == column.meaning {
+                    String::new()
+                } else {
+                    format!("{}={}", column.title, meaning.as_str())
+                },
+                label,
+            )
+        })
+    }
+
     /// The first few messages, as sentences.
     fn first(&self, messages: &[String]) -> Vec<String> {
         let more = (messages.len() > SHOWN_MAX).then(|| format!("And {} more", messages.len() - SHOWN_MAX));
@@ -88,8 +120,19 @@ pub(super) async fn open(visitor: Visitor, Query(entered): Query<Entered>) -> Re
 pub(super) async fn send(visitor: Visitor, request: Request) -> Result<Response, Response> {
     // Before the form is read, because it may be large.
     admit(&visitor).await.map_err(Refused::page)?;
-    let Form(entered) = Form::<Entered>::from_request(request, &()).await?;
-    Ok(page(&visitor, entered).await)
+    let Form(mut fields) = Form::<BTreeMap<String, String>>::from_request(request, &()).await?;
+    let changed = fields.iter().filter(|(name, value)| name.starts_with("column-") && !value.is_empty());
+    let changed: String = changed.map(|(_, value)| format!("\n{value}")).collect();
+    let mut take = |name: &str| fields.remove(name).unwrap_or_default();
+    let step = match take("step").as_str() {
+        "edit" => Step::Edit,
+        // Nobody is invited from columns that were not previewed.
+        "invite" if changed.is_empty() => Step::Invite,
+        _ => Step::Preview,
+    };
+    let columns = if step == Step::Edit { String::new() } else { take("columns") + &changed };
+    let (list, groups, resend, next) = (take("list"), take("groups"), take("resend"), take("next"));
+    Ok(page(&visitor, Entered { list, groups, resend, no_mail: take("no_mail") == "true", step, next, columns }).await)
 }
 
 pub(super) async fn progress(visitor: Visitor) -> Result<Json<ImportProgress>, StatusCode> {
@@ -100,7 +143,10 @@ pub(super) async fn page(visitor: &Visitor, mut entered: Entered) -> Response {
     let answer = match ask(visitor, &entered).await {
         Ok(answer) => answer,
         Err(refused) if !entered.resend.is_empty() => return refused.page(),
-        Err(refused) => Invitations { problems: vec![refused.why], ..Invitations::default() },
+        Err(refused) => {
+            entered.columns.clear();
+            Invitations { problems: vec![refused.why], ..Invitations::default() }
+        }
     };
     if !answer.problems.is_empty() {
         entered.step = Step::Edit;
@@ -138,7 +184,11 @@ async fn ask(visitor: &Visitor, entered: &Entered) -> Result<Invitations, Refuse
         Ok(Invitations::default())
     } else if entered.resend.is_empty() {
         let groups = vec![entered.groups.clone()];
-        let import = UserImport { list: entered.list.clone(), groups, life_s: None, no_mail, dry_run };
+        let mut columns: Vec<ImportColumn> = entered.columns.lines().rev().flat_map(str::parse).collect();
+        // The latest choice for a column counts.
+        let mut titles = BTreeSet::new();
+        columns.retain(|column| titles.insert(column.title.clone()));
+        let import = UserImport { list: entered.list.clone(), groups, columns, life_s: None, no_mail, dry_run };
         visitor.ask.change("POST", "/api/v1/users/import", &import).await
     } else {
         let all = entered.resend == ALL;

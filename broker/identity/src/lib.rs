@@ -36,6 +36,7 @@ pub struct IdentityContext {
     services: Box<dyn Services>,
     /// Password hashes that are computed at a time.
     hashers: Arc<Semaphore>,
+    logouts: login::recheck::Logouts,
 }
 
 /// What the sign-in pages need from the other parts of the broker.
@@ -97,7 +98,14 @@ impl IdentityContext {
         for outcome in ["done", "refused", "failed", "ended"] {
             metrics::counter!(LOGINS_TOTAL, "outcome" => outcome).increment(0);
         }
-        Arc::new(Self { broker, providers, saml, services, hashers: Arc::new(Semaphore::new(login::HASHERS_MAX)) })
+        Arc::new(Self {
+            broker,
+            providers,
+            saml,
+            services,
+            hashers: Arc::new(Semaphore::new(login::HASHERS_MAX)),
+            logouts: Default::default(),
+        })
     }
 
     /// The address to which identity providers send the browser back.

@@ -51,16 +51,19 @@ pub(crate) async fn leave(args: Leave) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Removes the entry of the identity that `new` has replaced, if any. The new one works even if that fails.
+/// Removes the entry of the identity that `new` has replaced, if it has the same name. The new one works even if that fails.
 pub(crate) async fn retire_replaced(former: Option<Retirement>, new: &State) {
     let Some(former) = former.filter(|former| former.state.secret_sha256 != new.secret_sha256) else { return };
     let State { kind, name, id, .. } = &former.state;
+    let cure = format!("If no other machine uses it, run `selvedge {kind} delete {id} --force`");
+    if *name != new.name {
+        return warn(format_args!(
+            "note: the former {kind} `{name}` stays listed, because this may be its clone. {cure}"
+        ));
+    }
     match former.send(&new.web).await {
         Ok(()) => warn(format_args!("this replaces the {kind} `{name}` ({id})")),
-        Err(error) => warn(format_args!(
-            "warning: the former {kind} `{name}` is still listed: {error}. If no other machine uses it, run \
-             `selvedge {kind} delete {id} --force`"
-        )),
+        Err(error) => warn(format_args!("warning: the former {kind} `{name}` is still listed: {error}. {cure}")),
     }
 }
 

@@ -36,7 +36,7 @@ fn listing(table: Table) -> Option<(&'static str, &'static [&'static str])> {
         T::Group => ("group", &["display_name", "external_id", "users", "expires"]),
         T::User => ("user", &["user_name", "attributes", "expires_ms", "membership_ends"]),
         T::Connector => ("connector", &["group"]),
-        T::Organisation => ("Organisation", &["approve_devices", "password_recovery"]),
+        T::Organisation => ("Organisation", &["approve_devices", "password_recovery", "login_life_s"]),
         // Their restrictions are replayed. Rotations and new memberships are listed separately.
         T::Account | T::Agent | T::Bar | T::Ca | T::Device | T::Gateway | T::Members | T::Portal | T::Workload => {
             return None;

@@ -80,7 +80,7 @@ pub struct ChangeUser {
     #[prost(message, required, tag = "1")]
     pub user: Id,
     /// What to change.
-    #[prost(oneof = "UserChange", tags = "2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "UserChange", tags = "2, 3, 4, 5, 6, 7, 8")]
     pub change: Option<UserChange>,
 }
 
@@ -105,6 +105,9 @@ pub enum UserChange {
     /// Gives or removes the role `owner`. The user keeps their passkeys and password.
     #[prost(bool, tag = "7")]
     Owner(bool),
+    /// Gives the user's groups and end dates to this user of another directory, and deletes the user.
+    #[prost(message, tag = "8")]
+    Merge(Id),
 }
 
 /// New names of a local user. Those that are missing stay as they are.

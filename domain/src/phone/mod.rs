@@ -29,9 +29,11 @@ pub enum PhoneStatus {
     SignedIn,
     /// It can only resolve public names and renew its sign-in.
     SignedOut,
+    /// Its user is in none of the groups for phones, so it can only resolve public names.
+    Excluded,
     /// The portals' key was replaced.
     NeedsConfiguration,
-    /// The device or its user is blocked, or phone access is off for the user.
+    /// The device or its user is blocked, or phone access is off.
     Refused,
 }
 
@@ -42,7 +44,7 @@ impl PhoneStatus {
             Self::SignedIn => "signed_in",
             Self::SignedOut => "signed_out",
             Self::NeedsConfiguration => "needs_configuration",
-            Self::Refused => "refused",
+            Self::Excluded | Self::Refused => "refused",
         }
     }
 }
@@ -91,12 +93,13 @@ impl State {
         let Some(phone) = &device.phone else { return PhoneStatus::Refused };
         let Some(access) = self.phone_access(phone.group) else { return PhoneStatus::Refused };
         let user = device.user.and_then(|id| self.by_id::<User>(id)).map(|user| user.at(now_ms));
-        let is_admitted = user.is_some_and(|user| {
-            user.is_enabled() && !self.is_held(user.id(), user.vouched_epoch) && access.admits(self, &user)
-        });
-        if !is_admitted || device.revoked || device.disabled || self.is_held(device.id(), device.vouched_epoch) {
-            PhoneStatus::Refused
-        } else if phone.server_key != access.public_key {
+        let user = user.filter(|user| user.is_enabled() && !self.is_held(user.id(), user.vouched_epoch));
+        let is_blocked = device.revoked || device.disabled || self.is_held(device.id(), device.vouched_epoch);
+        let Some(user) = user.filter(|_| access.enabled && !is_blocked) else { return PhoneStatus::Refused };
+        let has_current_key = phone.server_key == access.public_key;
+        if !access.admits(self, &user) {
+            if has_current_key { PhoneStatus::Excluded } else { PhoneStatus::Refused }
+        } else if !has_current_key {
             PhoneStatus::NeedsConfiguration
         } else if self.phone_login(device).is_some_and(|login| login.expires_ms > now_ms) {
             PhoneStatus::SignedIn
@@ -143,6 +146,8 @@ impl State {
             .filter_map(|text| parse_network(text))
             // A default route would cut the phone off from the internet, and so from its identity provider.
             .filter(|network| network.prefix_len() > 0)
+            // Android refuses a whole tunnel that has a route to a loopback address.
+            .filter(|network| !network.network().is_loopback())
             .collect()
     }
 }

@@ -39,6 +39,12 @@ impl State {
         self.rows::<Organisation>().any(|row| row.spec.password_recovery)
     }
 
+    /// The settings for sign-ins with a passkey or password.
+    pub(crate) fn local_sign_in(&self) -> spec::Directory {
+        let login_life_s = self.rows::<Organisation>().next().map_or(0, |row| row.spec.login_life_s);
+        spec::Directory { login_life_s, ..spec::Directory::default() }
+    }
+
     /// The organisation's branding, if an administrator has set it.
     pub fn organisation(&self) -> Option<Branding> {
         let spec = self.rows::<Organisation>().next()?.spec;

@@ -155,6 +155,14 @@ pub struct MembershipEnd {
 }
 
 impl User {
+    /// The primary or first address in the user's SCIM attributes.
+    pub fn email(&self) -> Option<String> {
+        let attributes: serde_json::Value = serde_json::from_str(&self.attributes).ok()?;
+        let emails = attributes["emails"].as_array()?;
+        let email = emails.iter().find(|email| email["primary"] == true).or(emails.first())?;
+        Some(email["value"].as_str()?.trim().to_owned())
+    }
+
     /// The row's ID.
     pub fn id(&self) -> Id {
         self.id.unwrap_or_default()

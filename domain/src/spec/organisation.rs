@@ -33,6 +33,10 @@ pub struct Organisation {
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(bool, tag = "6")]
     pub password_recovery: bool,
+    /// How long a sign-in with a passkey or password lasts, in seconds; a week by default.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(uint32, tag = "7")]
+    pub login_life_s: u32,
 }
 
 impl Organisation {

@@ -1,11 +1,13 @@
 //! Canaries update first, and must stay healthy for the soak time before the rest of their group follows.
 
+use std::collections::BTreeSet;
+
 use selvedge_types::Version;
 
 use super::planner::Planner;
 use super::{MINUTE_MS, Wait};
-use crate::command::{FailUpdate, UpdateStep};
-use crate::rows::{Soak, SoakPhase, UpdateMachine, UpdatePlan};
+use crate::command::{FailUpdate, Subject, UpdateStep};
+use crate::rows::{Availability, Soak, SoakPhase, UpdateMachine, UpdatePlan};
 
 /// A canary that stays unhealthy for this long has failed.
 const UNHEALTHY_MS_MAX: u64 = 5 * MINUTE_MS;
@@ -74,8 +76,9 @@ impl Planner<'_> {
     }
 
     fn watch(&self, plan: &UpdatePlan, target: &Version, soak: &Soak) -> Result<UpdateStep, Wait> {
+        let lost = |canary| self.lost_target(plan, target, canary);
         let unhealthy = soak.machines.iter().copied().find(|machine| match self.fleet.get(*machine) {
-            Some(observed) => !observed.is_healthy || !observed.has_reached(target),
+            Some(observed) => !observed.is_healthy || !observed.has_reached(target) || lost(*machine).is_some(),
             None => !machine.may_be_offline(self.state),
         });
         let is_interrupted = soak.phase() == SoakPhase::Interrupted;
@@ -92,12 +95,32 @@ impl Planner<'_> {
             None => return Err(Wait::Soak(left_ms)),
             Some(_) if !is_interrupted => SoakPhase::Interrupted,
             Some(_) if self.has_timed_out(soak.since_ms, UNHEALTHY_MS_MAX) => {
-                let reason = "this canary did not stay connected and healthy on the new version".to_owned();
+                let reason = match unhealthy.and_then(lost) {
+                    Some(lost) => {
+                        format!("this canary cannot reach `{lost}`, unlike connectors on the previous version")
+                    }
+                    None => "this canary did not stay connected and healthy on the new version".to_owned(),
+                };
                 return Ok(UpdateStep::Fail(FailUpdate { machine: unhealthy, reason }));
             }
             Some(machine) => return Err(Wait::Canary(machine.name(self.state))),
         };
         Ok(soak_step(soak.machines.clone(), phase))
+    }
+
+    /// A destination that a connector cannot reach, although all those of its group that have yet to update can.
+    fn lost_target(&self, plan: &UpdatePlan, target: &Version, canary: UpdateMachine) -> Option<String> {
+        let down = |machine: UpdateMachine| {
+            let Some(Subject::Connector(id)) = machine.subject else { return None };
+            let key = id.key();
+            let reports = self.state.rows_under::<Availability>(&key).filter(|report| report.up);
+            reports.max_by_key(|report| (report.stream, report.since_ms)).map(|report| report.down)
+        };
+        let mut lost = BTreeSet::from_iter(down(canary)?);
+        let older = self.participants(plan).into_iter().filter(|member| !member.observed.has_reached(target));
+        let others = Vec::from_iter(older.filter_map(|member| down(member.machine)));
+        others.iter().flatten().for_each(|unreachable| _ = lost.remove(unreachable));
+        if others.is_empty() { None } else { lost.pop_first() }
     }
 }
 

@@ -79,6 +79,10 @@ impl UpdatePlan {
         self.attempts.iter().find(|attempt| attempt.machine == machine)
     }
 
+    fn leaves_out(&self, machine: UpdateMachine) -> bool {
+        self.target.is_empty() || self.skipped.contains(&machine)
+    }
+
     fn is_in_window(&self, now_ms: u64) -> bool {
         self.window.is_empty() || self.window.parse::<Window>().is_ok_and(|window| window.contains(now_ms))
     }

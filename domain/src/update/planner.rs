@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use selvedge_types::Version;
 
 use super::canary::Gate;
-use super::{Assessment, Fleet, MINUTE_MS, Observed, Stage, Status, Wait};
+use super::{Assessment, Fleet, MINUTE_MS, Observed, Stage, Status, Wait, Window};
 use crate::State;
 use crate::command::{BeginAttempts, FailUpdate, Subject, UpdateStep};
 use crate::rows::{Broker, UpdateGroup, UpdateMachine, UpdatePlan};
@@ -123,6 +123,7 @@ impl<'a> Planner<'a> {
             Gate::Any(count) => slots = slots.min(count.saturating_sub(plan.attempts.len())),
         }
         if !plan.is_in_window(self.now_ms) {
+            candidates.iter().try_for_each(|member| self.check_windows(plan, member))?;
             return Err(Wait::Window(plan.window.clone()));
         }
         if plan.group == UpdateGroup::BROKERS {
@@ -219,34 +220,57 @@ impl<'a> Planner<'a> {
 
     /// The other roles that restart with a member, if all their groups allow that.
     fn cohosted(&self, plan: &UpdatePlan, member: &Member<'a>) -> Result<Vec<UpdateMachine>, Wait> {
+        self.check_windows(plan, member)?;
         let is_broker = plan.group == UpdateGroup::BROKERS;
+        let mut cohosted = Vec::new();
+        for (other, other_plan) in self.restarting_with(member) {
+            let is_left_out = other_plan.leaves_out(other.machine);
+            // A named canary takes its whole host along, or the canaries of two groups could wait for each other.
+            let is_due = || plan.canaries.named.contains(&member.machine) || self.is_due(&other_plan, other.machine);
+            // Brokers go first, so the other group's target and canaries cannot count for them.
+            let accepts_version = is_broker || (other_plan.target == plan.target && !is_left_out && is_due());
+            if !accepts_version || !self.may_restart(&other_plan, &other) {
+                let machine = member.machine.name(self.state);
+                return Err(Wait::SharedHost { machine, group: other.group.name(self.state) });
+            }
+            cohosted.push(other.machine);
+        }
+        Ok(cohosted)
+    }
+
+    /// The other roles on a member's host that its update restarts, with their plans.
+    fn restarting_with(&self, member: &Member<'a>) -> Vec<(Member<'a>, UpdatePlan)> {
+        let is_broker = member.group == UpdateGroup::BROKERS;
         let on_host = member.observed.host.as_deref().and_then(|host| self.hosts.get(host));
         // A host has one service of each kind: more are clones that report the same host.
         let mut kinds = vec![member.group.kind];
-        let mut cohosted = Vec::new();
+        let mut others = Vec::new();
         for other in on_host.into_iter().flatten() {
             let restarts = if is_broker { other.observed.follows_broker } else { other.observed.unsupported.is_none() };
             if !restarts || kinds.contains(&other.group.kind) {
                 continue;
             }
-            let other_plan = self.state.update_plan(other.group);
+            let plan = self.state.update_plan(other.group);
             // The leader does not list the clients while their updates are off. Skipping one overrides a false host ID.
-            let is_left_out = other_plan.target.is_empty() || other_plan.skipped.contains(&other.machine);
-            if other.group == UpdateGroup::CLIENTS && is_left_out {
-                continue;
+            if other.group != UpdateGroup::CLIENTS || !plan.leaves_out(other.machine) {
+                kinds.push(other.group.kind);
+                others.push((*other, plan));
             }
-            // A named canary takes its whole host along, or the canaries of two groups could wait for each other.
-            let is_due = || plan.canaries.named.contains(&member.machine) || self.is_due(&other_plan, other.machine);
-            // Brokers go first, so the other group's target and canaries cannot count for them.
-            let accepts_version = is_broker || (other_plan.target == plan.target && !is_left_out && is_due());
-            if !accepts_version || !self.may_restart(&other_plan, other) {
-                let machine = member.machine.name(self.state);
-                return Err(Wait::SharedHost { machine, group: other.group.name(self.state) });
-            }
-            kinds.push(other.group.kind);
-            cohosted.push(other.machine);
         }
-        Ok(cohosted)
+        others
+    }
+
+    /// Checks that the windows of all roles on a member's host are open together at some time.
+    fn check_windows(&self, plan: &UpdatePlan, member: &Member<'a>) -> Result<(), Wait> {
+        let others = self.restarting_with(member);
+        let plans =
+            || std::iter::once(plan).chain(others.iter().map(|(_, plan)| plan)).filter(|it| !it.window.is_empty());
+        if others.is_empty() || Window::overlap(&Vec::from_iter(plans().flat_map(|it| it.window.parse())), self.now_ms)
+        {
+            return Ok(());
+        }
+        let groups = Vec::from_iter(plans().map(|it| format!("`{}`", it.group.name(self.state)))).join(" and ");
+        Err(Wait::WindowsApart { machine: member.machine.name(self.state), groups })
     }
 
     fn may_restart(&self, plan: &UpdatePlan, member: &Member<'a>) -> bool {

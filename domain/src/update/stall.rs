@@ -21,7 +21,7 @@ impl Planner<'_> {
         let is_unplanned = match wait {
             // These are expected, or end in a failure of their own.
             Wait::Window(_) | Wait::Soak(_) | Wait::Sessions(_) | Wait::Retry(_) | Wait::Backup => false,
-            Wait::UnhealthyBroker(_) | Wait::Reconnecting => true,
+            Wait::UnhealthyBroker(_) | Wait::Reconnecting | Wait::WindowsApart { .. } => true,
             Wait::Canary(_) => plan.group != UpdateGroup::CLIENTS,
             Wait::Busy(_) => plan.group != UpdateGroup::CLIENTS && all.iter().all(|it| it.plan.attempts.is_empty()),
             Wait::OlderBroker(_) => all.iter().any(|it| it.plan.group == UpdateGroup::BROKERS && is_idle(it)),

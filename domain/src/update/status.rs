@@ -81,6 +81,14 @@ pub enum Wait {
     /// A client is in use.
     #[error("waiting for the sessions of `{0}` to end; set a window to update clients that are in use")]
     Sessions(String),
+    /// The roles on a machine's host may never restart at the same time.
+    #[error("`{machine}` cannot update, because the windows of {groups}, whose roles share its host, never overlap")]
+    WindowsApart {
+        /// The machine to update.
+        machine: String,
+        /// The groups that have a window.
+        groups: String,
+    },
     /// Another role on a machine's host may not restart.
     #[error("`{machine}` shares its host with a member of `{group}`, which is not ready for this update")]
     SharedHost {

@@ -2,12 +2,13 @@
 
 use std::str::FromStr;
 
-use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use jiff::{SignedDuration, Timestamp};
 
 use crate::policy::DAYS;
 
 const DAY_MINUTES: i32 = 24 * 60;
+const DAY_MS: u64 = 24 * 3_600_000;
 const TEXT_BYTES_MAX: usize = 128;
 
 /// When updates may start: `[DAYS] HH:MM-HH:MM [ZONE]`, by default daily and in UTC.
@@ -48,6 +49,20 @@ impl Window {
             return self.days[day] && (self.from_minute..self.to_minute).contains(&minute);
         }
         (self.days[day] && minute >= self.from_minute) || (self.days[(day + 6) % 7] && minute < self.to_minute)
+    }
+
+    /// Returns true if all are open at once within the next two weeks. If so, they are when the last of them opens.
+    pub(super) fn overlap(windows: &[Self], now_ms: u64) -> bool {
+        let mut openings =
+            windows.iter().flat_map(|window| (0..14).filter_map(|day| window.opening_ms(now_ms + day * DAY_MS)));
+        windows.len() < 2 || openings.any(|at_ms| windows.iter().all(|window| window.contains(at_ms)))
+    }
+
+    /// Its opening time on the day of `at_ms`, whether or not it opens on that day.
+    fn opening_ms(&self, at_ms: u64) -> Option<u64> {
+        let date = self.zone.to_datetime(Timestamp::from_millisecond(i64::try_from(at_ms).ok()?).ok()?).date();
+        let opening = date.at(0, 0, 0, 0).checked_add(SignedDuration::from_mins(self.from_minute.into())).ok()?;
+        u64::try_from(self.zone.to_timestamp(opening).ok()?.as_millisecond()).ok()
     }
 }
 
@@ -113,6 +128,20 @@ mod tests {
         ] {
             let now_ms = time.parse::<Timestamp>().unwrap().as_millisecond().unsigned_abs();
             assert_eq!(window.parse::<Window>().unwrap().contains(now_ms), is_open, "{window} at {time}");
+        }
+    }
+
+    #[test]
+    fn windows_overlap_only_if_all_are_open_at_once() {
+        for (windows, expected) in [
+            (&["02:00-04:00", "04:00-06:00"][..], false),
+            (&["fri 22:00-02:00", "sat 01:00-03:00"], true),
+            (&["sat 02:00-04:00", "sun 02:00-04:00"], false),
+            (&["01:00-02:00", "10:30-11:00 Asia/Tokyo"], true),
+            (&["sat,sun 02:00-04:00", "sun,mon 02:00-04:00", "mon,sat 02:00-04:00"], false),
+        ] {
+            let parsed = Vec::from_iter(windows.iter().map(|text| text.parse().unwrap()));
+            assert_eq!(Window::overlap(&parsed, 1_767_225_600_000), expected, "{windows:?}");
         }
     }
 

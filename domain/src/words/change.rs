@@ -171,6 +171,7 @@ fn phrase(action: &str, target: &str) -> Option<&'static str> {
         "user.reset" => "reset the account of {}",
         "user.sign_out" => "sign {} out everywhere",
         "user.rename" => "rename {}",
+        "user.merge" => "merge {} with their directory's user",
         "user.unlock" => "unlock the account of {}",
         "user.make_owner" => "make {} an owner",
         "user.remove_owner" => "remove the owner role of {}",

@@ -16,6 +16,7 @@ const settings = {
   // The users' team. `backend` is in `developers`, which is in `staff`.
   team: 'backend',
   // `page`: the second page of teams fails. `sso`: the organisation's teams are left out. `scope`: none is granted.
+  // `stray`: one request with a valid token gets a 401, and tokens cannot be refreshed, as with an app that has no expiry.
   fault: 'none',
   // ID of a user who has reached the rate limit.
   limited: '',
@@ -83,6 +84,11 @@ function api(url, token) {
   if (path.startsWith('/orgs/')) return path === `/orgs/${settings.organisation}` ? { body: own() } : failure(404, 'Not Found');
   const grant = accessTokens.get(token);
   if (grant?.period !== settings.period) return failure(401, 'Bad credentials');
+  if (settings.fault === 'stray' && grant.user === settings.user) {
+    settings.fault = 'none';
+    refreshTokens.clear();
+    return failure(401, 'Bad credentials');
+  }
   if (grant.user === settings.limited) {
     const reset = String(Math.floor(Date.now() / 1000) + 3000);
     return failure(403, `API rate limit exceeded for user ID ${grant.user}.`, { 'x-ratelimit-remaining': '0', 'x-ratelimit-reset': reset });

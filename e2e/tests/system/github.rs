@@ -83,6 +83,7 @@ fn access_follows_the_membership_and_teams_of_a_github_organisation() {
         signing.identity.control(setting);
     }
     wait("the loss of the team", || signing.answer().contains("no such name"));
+    signing.identity.control("fault/stray");
     signing.identity.control("team/developers");
     signing.gets_in();
 

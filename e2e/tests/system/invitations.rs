@@ -72,6 +72,10 @@ fn mail_that_a_restart_loses_can_be_resent_and_a_bad_recipient_is_no_finding() {
     }
     deployment.wait_until_it_says("channel list --json", "mail to unknown@example.com was rejected: 550");
     assert!(!deployment.get("health").to_string().contains("channel_"));
+
+    deployment.ok(&["user", "create", "quota@example.com, z@example.com"]);
+    deployment.wait_until_it_says("health", "has reached its sending limit");
+    assert_eq!(deployment.ok(&["user", "list", "--pending"]).matches("unsent").count(), 2);
 }
 
 #[test]

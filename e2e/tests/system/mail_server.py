@@ -1,7 +1,8 @@
 """An SMTP server that appends each mail to a file, as one line of JSON for each recipient.
 
 Usage: mail_server.py HOST:PORT FILE [starttls|implicit PEM]
-With TLS it requires the user `selvedge` and the password `hunter2`. Recipients that start with `unknown` are rejected.
+With TLS it requires the user `selvedge` and the password `hunter2`. Recipients that start with `unknown` are rejected,
+and those that start with `quota` get the reply of Gmail at its sending limit.
 """
 
 import asyncio
@@ -25,6 +26,8 @@ class Mailbox:
         return "250 OK"
 
     async def handle_DATA(self, _server, _session, envelope):
+        if envelope.rcpt_tos[0].startswith("quota"):
+            return "550-5.4.5 Daily user sending limit exceeded.\r\n550 5.4.5 For more information, see Gmail's limits."
         self.store(envelope)
         return "250 OK"
 

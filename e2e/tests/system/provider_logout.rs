@@ -36,8 +36,13 @@ fn a_provider_logout_with_keycloak_cuts_the_session_of_an_ldap_user() {
     succeeded(&identity.log_in("cy", shop.deployment.command(&login)));
     wait("the connector", || shop.nc(&state, "shop.internal", shop.app.port()).0 == "HELLO\n");
     let mut live = session(shop.listener(&state));
+    // Keycloak sends one logout for both sessions.
+    let second = shop.deployment.path("desktop");
+    let login = ["client", "login", &url, "--pin", &pin, "--browser", "--name", "desktop", "--state", text(&second)];
+    succeeded(&identity.log_in("cy", shop.deployment.command(&login)));
+    let mut other = session(shop.listener(&second));
     keycloak.sign_out("cy");
-    assert!(is_cut(&mut live));
+    assert!(is_cut(&mut live) && is_cut(&mut other));
     // Revalidation would cut the session too, so the record has to show what did.
     let record = shop.deployment.record("admin.change", |record| record["action"] == "logout.provider");
     assert_ne!(record["unchanged"], true, "{record}");

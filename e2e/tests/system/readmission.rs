@@ -46,3 +46,26 @@ fn an_administrator_replaces_a_connector_whose_key_is_lost() {
     deployment.ok(&["connector", "create", "office", "--group", "here", "--replace"]);
     assert!(deployment.connectors().is_empty());
 }
+
+#[test]
+fn enrolling_again_removes_the_former_entry_unless_the_name_changes_as_on_a_clone() {
+    let deployment = Deployment::start(binary(), 1);
+    deployment.apply_segments(&[]);
+    let state = deployment.enrol("connector", "office", "here");
+    for (name, entries) in [("office", 1), ("clone", 2)] {
+        let (token, web) = (deployment.secret("connector", "here"), deployment.brokers[0].web.to_string());
+        deployment.ok(&[
+            "connector",
+            "enrol",
+            "--web",
+            &web,
+            "--secret",
+            &token,
+            "--name",
+            name,
+            "--state",
+            text(&state),
+        ]);
+        assert_eq!(deployment.connectors().len(), entries, "{name}");
+    }
+}

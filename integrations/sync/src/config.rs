@@ -63,6 +63,10 @@ enum Problem {
     Unreadable(io::Error),
     #[error("line {line}: {message}")]
     Syntax { line: usize, message: String },
+    #[error(
+        "`{0}` contains a control character; write a value with a backslash in single quotes, as in 'CORP\\reader'"
+    )]
+    Escape(String),
     #[error("`url` must be the cluster's web address, such as `https://access.example.com`")]
     Url,
     #[error("set either `pin` or `ca`, not both")]
@@ -107,6 +111,9 @@ impl Config {
             }
             Problem::Syntax { line, message }
         })?;
+        if let Some(key) = text.parse().ok().and_then(|table| key_with_control_character(&table)) {
+            return Err(Problem::Escape(key));
+        }
         if file.pin.is_some() && file.ca.is_some() {
             return Err(Problem::Trust);
         }
@@ -143,6 +150,15 @@ pub fn read_secret(path: &Path) -> Result<Zeroizing<String>, SecretError> {
         return Err(failed(io::Error::other("the file is empty")));
     }
     Ok(Zeroizing::new(lines.join("\n")))
+}
+
+/// In double quotes, `"CORP\reader"` has a carriage return. Only filters may span lines.
+fn key_with_control_character(table: &toml::Table) -> Option<String> {
+    table.iter().find_map(|(key, value)| match value {
+        toml::Value::String(text) if text.contains(char::is_control) && !key.ends_with("_filter") => Some(key.clone()),
+        toml::Value::Table(inner) => key_with_control_character(inner),
+        _ => None,
+    })
 }
 
 /// Also accepts the SCIM URL, which `directory create` prints.
@@ -189,6 +205,7 @@ mod tests {
             ("# more", "interval_s = 0", "`interval_s`"),
             ("url =", "url\u{a0}=", "non-breaking space"),
             ("# more", both.as_str(), "not both"),
+            ("'key.json'", r#""C:\temp\reader.json""#, "`key_file` contains a control character"),
             ("admin@a.test", "admin", "`admin`"),
             ("[google]", "[google]\norg_units = ['Staff']", "`org_units`"),
             ("[google]", "[google]\ngroups = ['Sales']", "`groups`"),

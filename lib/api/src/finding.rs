@@ -94,6 +94,7 @@ kinds! {
     LeadDeleted = "lead_deleted", Cluster, Visible;
     LeaverMadeCredentials = "leaver_made_credentials", Cluster, Visible;
     LinkSlow = "link_slow", Broker, Masked;
+    LocalTwins = "local_twins", Cluster, Visible;
     LoginsUnconfirmed = "logins_unconfirmed", Cluster, Visible;
     MachineCloned = "machine_cloned", Machine, Visible;
     MachineNotReady = "machine_not_ready", Machine, Masked;

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::csv;
+use crate::import_columns::ImportColumn;
 use crate::review::time;
 
 /// Users to create and invite.
@@ -17,6 +18,9 @@ pub struct UserImport {
     pub groups: Vec<String>,
     /// How long the invitations are valid, in seconds; three days by default.
     pub life_s: Option<u64>,
+    /// How to read these columns, instead of going by their titles.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub columns: Vec<ImportColumn>,
     /// Return all links, even if mail is configured.
     pub no_mail: bool,
     /// Only return a preview.
@@ -55,6 +59,9 @@ pub struct Invitations {
     pub problems: Vec<String>,
     /// Side effects, such as new groups and ignored columns.
     pub notes: Vec<String>,
+    /// How each column of a table was read.
+    #[serde(default)]
+    pub columns: Vec<ImportColumn>,
     /// Expiry: cluster time in milliseconds. Null if nothing was changed.
     pub expires_ms: Option<u64>,
     /// Log position after the change. Null if nothing was changed.
@@ -69,6 +76,8 @@ pub struct Invitee {
     pub user_name: String,
     /// Display name.
     pub display_name: String,
+    /// The address from their directory, or else their user name if that is one.
+    pub address: Option<String>,
     /// The user's end date, in RFC 3339.
     pub end_date: Option<String>,
     /// Names of the user's groups.
@@ -104,8 +113,11 @@ impl Invitations {
     /// Those links as a table, for a mail merge.
     pub fn csv(&self) -> String {
         let expires = self.expires_ms.map(time).unwrap_or_default();
-        let row = |it: &Invitee| Some(csv::line([&it.user_name, &it.display_name, it.invitation.as_ref()?, &expires]));
-        let head = [csv::BOM.to_owned(), csv::line(["User name", "Name", "Invitation", "Expires"])];
+        let row = |it: &Invitee| {
+            let address = it.address.clone().unwrap_or_default();
+            Some(csv::line([&it.user_name, &it.display_name, it.invitation.as_ref()?, &expires, &address]))
+        };
+        let head = [csv::BOM.to_owned(), csv::line(["User name", "Name", "Invitation", "Expires", "Address"])];
         head.into_iter().chain(self.users.iter().filter_map(row)).collect()
     }
 }

@@ -31,6 +31,7 @@ pub mod explain;
 mod finding;
 pub mod flows;
 pub mod health;
+pub mod import_columns;
 pub mod invitations;
 pub mod machines;
 mod object_forms;

@@ -251,6 +251,17 @@ pub struct UserOwner {
     pub owner: bool,
 }
 
+/// A local user, and the directory's user who replaces them.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct UserMerge {
+    /// The local user's `userName` or ID.
+    pub user: String,
+    /// `directory/userName` or ID; by default, the user with the same name or address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub into: Option<String>,
+}
+
 /// A new invitation.
 #[derive(Clone, Serialize, Deserialize, ToSchema)]
 pub struct Invited {

@@ -10,7 +10,7 @@ use crate::review::time;
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct UserFilter {
-    /// Only users whose `userName` or `displayName` contains this text, ignoring case.
+    /// Only users whose `userName`, `displayName` or address contains this text, ignoring case.
     pub find: String,
     /// Only members of the group with this ID.
     pub group: Option<String>,
@@ -57,6 +57,8 @@ pub struct ExportedUser {
     pub user_name: String,
     /// `displayName` in the directory.
     pub display_name: String,
+    /// The address from their directory, or else their user name if that is one.
+    pub address: Option<String>,
     /// Name of the directory.
     pub directory: String,
     /// Names of the user's groups.
@@ -91,6 +93,8 @@ impl UserExport {
             "End date",
             "ID",
             "Notes",
+            // Not `Email`, which an import would take for the user name.
+            "Address",
         ];
         let mut warning = Some(Vec::from_iter(self.warning().into_iter().chain(self.caveats.clone())).join(" "));
         let rows = self.users.iter().map(|it| {
@@ -105,6 +109,7 @@ impl UserExport {
                 &it.expires_ms.map(time).unwrap_or_default(),
                 &format!("user/{}", it.id),
                 &warning.take().unwrap_or_default(),
+                &it.address.clone().unwrap_or_default(),
             ])
         });
         [csv::BOM.to_owned(), csv::line(head)].into_iter().chain(rows).collect()

@@ -63,7 +63,7 @@ pub enum Error {
     Exited(String),
     #[error("the new version did not become ready in time ({status}): see `journalctl -u {unit}`")]
     NotReady { unit: String, status: String },
-    #[error("neither the new nor the previous version became ready: the brokers may be unreachable")]
+    #[error("neither the new nor the previous version became ready: the brokers or an application may be unreachable")]
     Unreachable,
     #[error("the installer was interrupted before it finished")]
     Interrupted,
@@ -88,5 +88,15 @@ impl Error {
             self,
             Self::Download { .. } | Self::InUse | Self::Busy | Self::Stopped(_) | Self::Unreachable | Self::Replaced
         )
+    }
+
+    /// Whether the machine's own condition is the cause, which says nothing about the release.
+    fn is_local(&self) -> bool {
+        matches!(self, Self::Interrupted | Self::Held | Self::Dependency(_) | Self::NoSpace { .. } | Self::Io { .. })
+    }
+
+    /// A laptop's own problems only postpone its update, because a failure stops the updates of all clients.
+    pub(crate) fn postpones(&self, is_client: bool) -> bool {
+        self.is_temporary() || (is_client && self.is_local())
     }
 }

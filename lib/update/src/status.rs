@@ -1,5 +1,7 @@
 //! What brokers, services and the installer tell each other about an update.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{Error, Version};
@@ -8,6 +10,8 @@ use crate::{Error, Version};
 pub(crate) const REQUEST: &str = "request";
 /// The file that contains [`Running`].
 pub(crate) const RUNNING: &str = "running";
+/// The file that contains [`Reached`].
+pub(crate) const REACHED: &str = "reached";
 const REASON_CHARS_MAX: usize = 500;
 
 /// The cluster's instruction to update now.
@@ -84,9 +88,9 @@ impl Progress {
         Self { version: offer.version.clone(), attempt: offer.attempt, stage, reason: String::new() }
     }
 
-    pub(crate) fn stopped(offer: &Offer, error: &Error) -> Self {
+    pub(crate) fn stopped(offer: &Offer, error: &Error, is_client: bool) -> Self {
         let reason = selvedge_types::printable::line(&error.to_string()).chars().take(REASON_CHARS_MAX).collect();
-        Self { reason, ..Self::at(offer, if error.is_temporary() { Stage::Postponed } else { Stage::Failed }) }
+        Self { reason, ..Self::at(offer, if error.postpones(is_client) { Stage::Postponed } else { Stage::Failed }) }
     }
 
     pub(crate) fn is_of(&self, offer: &Offer) -> bool {
@@ -109,4 +113,11 @@ pub(crate) struct Running {
     pub(crate) version: Version,
     pub(crate) pid: u32,
     pub(crate) connected: bool,
+}
+
+/// The destinations whose health checks a connector passes, for the installer.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Reached {
+    pub(crate) pid: u32,
+    pub(crate) targets: BTreeSet<String>,
 }

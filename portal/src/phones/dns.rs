@@ -2,7 +2,7 @@
 //!
 //! **Invariant:** a name with public addresses resolves without a sign-in, and without asking a broker.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -18,6 +18,7 @@ use selvedge_types::name::{is_in_zone, is_private, reversed};
 use selvedge_types::phone::{HOSTNAME, SERVER};
 
 use super::flows::Phone;
+use crate::troubles::PHONE_DNS;
 
 /// How long the machine's list of DNS servers is reused.
 const SERVERS_FOR: Duration = Duration::from_secs(5);
@@ -91,7 +92,10 @@ pub(super) async fn respond(phone: &Phone, query: &[u8], is_stream: bool) -> Opt
     let configured = shared.portal.config.load().phones.name_servers.clone();
     let servers = if configured.is_empty() { shared.system_servers.current() } else { configured };
     let response = question.forward(&servers).await;
-    let Some(message) = Message::from_vec(&response).ok().filter(|_| !is_for_sign_in) else { return Some(response) };
+    let Ok(message) = Message::from_vec(&response) else { return Some(response) };
+    if let Some(settings) = settings.filter(|_| is_for_sign_in) {
+        return Some(correct_sign_in_page(phone, settings, &question, &message).unwrap_or(response));
+    }
     if let Some(response) = question.follow_alias(&message, &client, &shared.names, |_| false).await {
         return Some(response);
     }
@@ -102,15 +106,57 @@ pub(super) async fn respond(phone: &Phone, query: &[u8], is_stream: bool) -> Opt
     Some(response)
 }
 
+/// Replaces an inside address of the sign-in page with the one that the phone has dialled, or else reports it.
+fn correct_sign_in_page(
+    phone: &Phone,
+    settings: &PhoneSettings,
+    question: &Question<'_>,
+    response: &Message,
+) -> Option<Vec<u8>> {
+    if question.kind != RecordType::A || !is_sign_in_page(settings, &question.name) {
+        return None;
+    }
+    let is_inside = response.answers.iter().filter_map(|record| record.data.ip_addr()).any(is_private);
+    let route = phone.peer.route();
+    let public = public_address(settings, route.local).filter(|_| is_inside);
+    // A phone in the same network may well reach an inside address.
+    if is_inside && public.is_none() && !is_private(route.address()) {
+        let trouble = format!(
+            "phones cannot sign in, because this machine's DNS servers give `{}` a private address: set \
+             `phones.name_servers` to a public resolver",
+            question.name
+        );
+        if phone.shared.portal.troubles.set(PHONE_DNS, Some(trouble.clone())) {
+            tracing::warn!("{trouble}");
+        }
+    } else if !is_inside {
+        phone.shared.portal.troubles.set(PHONE_DNS, None);
+    }
+    public.map(|address| question.only(address))
+}
+
+/// The address of the sign-in page, if it shares a public one with this portal.
+fn public_address(settings: &PhoneSettings, dialled: Option<IpAddr>) -> Option<Ipv4Addr> {
+    if settings.shared_host.is_empty() {
+        return None;
+    }
+    match settings.shared_host.parse::<IpAddr>().ok().or(dialled)?.to_canonical() {
+        IpAddr::V4(address) if !is_private(address.into()) => Some(address),
+        _ => None,
+    }
+}
+
 fn has_private_address(response: &Message) -> bool {
     response.answers.iter().chain(&response.additionals).filter_map(|record| record.data.ip_addr()).any(is_private)
 }
 
 /// Returns true for the names of brokers and identity providers, which a signed-out phone needs even in a private zone.
 fn is_sign_in_host(settings: &PhoneSettings, name: &str) -> bool {
-    let is_it = |host: &str| host.eq_ignore_ascii_case(name);
-    settings.sign_in_hosts.iter().any(|host| is_it(host))
-        || settings.sign_in_url.parse::<Uri>().is_ok_and(|url| url.host().is_some_and(is_it))
+    settings.sign_in_hosts.iter().any(|host| host.eq_ignore_ascii_case(name)) || is_sign_in_page(settings, name)
+}
+
+fn is_sign_in_page(settings: &PhoneSettings, name: &str) -> bool {
+    settings.sign_in_url.parse::<Uri>().is_ok_and(|url| url.host().is_some_and(|host| host.eq_ignore_ascii_case(name)))
 }
 
 /// The response code for a query that must not reach other DNS servers, which may trust the portal's address.
@@ -157,6 +203,19 @@ mod tests {
             let data = address.parse::<std::net::IpAddr>().unwrap().into();
             response.answers.push(hickory_proto::rr::Record::from_rdata(Name::root(), 0, data));
             assert_eq!(has_private_address(&response), expected, "{address}");
+        }
+    }
+
+    #[test]
+    fn the_sign_in_page_is_at_the_public_address_that_phones_dial_only_if_it_shares_it() {
+        for (shared_host, dialled, expected) in [
+            ("access.example.com", "::ffff:192.0.2.1", Some("192.0.2.1")),
+            ("192.0.2.7", "10.0.0.1", Some("192.0.2.7")),
+            ("access.example.com", "10.0.0.1", None),
+            ("", "192.0.2.1", None),
+        ] {
+            let settings = PhoneSettings { shared_host: shared_host.to_owned(), ..PhoneSettings::default() };
+            assert_eq!(public_address(&settings, dialled.parse().ok()), expected.map(|it| it.parse().unwrap()));
         }
     }
 

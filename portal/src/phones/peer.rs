@@ -13,6 +13,7 @@ use tracing::debug;
 
 use super::flows::{Flows, Shared};
 use super::server::{Backend, Sink, Verdict};
+use super::socket::Route;
 use super::tunnel::{Key, Tunnel};
 use crate::Portal;
 
@@ -28,6 +29,10 @@ impl Peer {
     /// A client that speaks for this phone, at its current public address.
     pub(super) fn client(&self) -> Client {
         self.client.for_phone(self.tunnel.address(), &self.tunnel.key).following(self.tunnel.addresses.subscribe())
+    }
+
+    pub(super) fn route(&self) -> Route {
+        self.tunnel.route()
     }
 
     /// Asks a broker. Returns false if none responds.

@@ -62,7 +62,7 @@ impl Socket {
         let state = UdpSocketState::new((&socket).into())?;
         // quinn-udp forbids fragmentation, but WireGuard has no path MTU discovery and relies on it.
         #[cfg(target_os = "linux")]
-        rustix::net::sockopt::set_ip_mtu_discover(&socket, rustix::net::sockopt::Ipv4PathMtuDiscovery::OMIT)?;
+        allow_fragments(&socket, address.is_ipv6())?;
         let io = UdpSocket::from_std(socket.into())?;
         Ok(Self { address: io.local_addr()?, io, state })
     }
@@ -94,8 +94,16 @@ impl Socket {
 
     /// Sends consecutive datagrams of one size; the last may be shorter. Network errors count as packet loss.
     pub(super) async fn send(&self, route: Route, datagrams: &[u8], datagram_bytes: usize) -> io::Result<()> {
-        let transmit = route.transmit(datagrams, Some(datagram_bytes));
-        self.io.async_io(Interest::WRITABLE, || self.state.send((&self.io).into(), &transmit)).await
+        let batch = route.transmit(datagrams, Some(datagram_bytes));
+        let sent = self.io.async_io(Interest::WRITABLE, || self.state.try_send((&self.io).into(), &batch)).await;
+        if sent.is_err() {
+            // The kernel refuses a batch of datagrams that exceed the MTU, but fragments single ones.
+            for datagram in datagrams.chunks(datagram_bytes) {
+                let single = route.transmit(datagram, None);
+                self.io.async_io(Interest::WRITABLE, || self.state.send((&self.io).into(), &single)).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Sends a handshake message or keep-alive unless the socket is full. WireGuard repeats these.
@@ -104,4 +112,16 @@ impl Socket {
             tracing::debug!(%error, "cannot send to a phone");
         }
     }
+}
+
+#[cfg(target_os = "linux")]
+fn allow_fragments(socket: &socket2::Socket, is_ipv6: bool) -> io::Result<()> {
+    use rustix::net::sockopt::{self, Ipv4PathMtuDiscovery, Ipv6PathMtuDiscovery};
+    sockopt::set_ip_mtu_discover(socket, Ipv4PathMtuDiscovery::OMIT)?;
+    if is_ipv6 {
+        // IPv6 routers do not fragment, so the sender has to follow their "packet too big".
+        sockopt::set_ipv6_mtu_discover(socket, Ipv6PathMtuDiscovery::WANT)?;
+        nix::sys::socket::setsockopt(socket, nix::sys::socket::sockopt::Ipv6DontFrag, &false)?;
+    }
+    Ok(())
 }

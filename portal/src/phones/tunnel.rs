@@ -113,6 +113,10 @@ impl Tunnel {
         self.state.lock().route.address()
     }
 
+    pub(super) fn route(&self) -> Route {
+        self.state.lock().route
+    }
+
     fn move_to(&self, state: &mut State, route: Route) {
         if route.address() != state.route.address() {
             self.addresses.send_replace(route.address());

@@ -82,6 +82,12 @@ const ORGANISATION: Layout = &[
                 Flag,
                 "Needs a mail server, and the user's authenticator app. Not for administrators and team leads",
             ),
+            optional(
+                "login_life_s",
+                "Lifetime of sign-ins with a passkey or password",
+                Whole,
+                "In seconds. Default: 1 week",
+            ),
         ],
     ),
 ];

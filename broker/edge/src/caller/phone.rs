@@ -33,7 +33,7 @@ impl Caller {
             // A caller from before the sign-in has no login that would limit its sessions.
             PhoneStatus::SignedIn if self.login.is_some() => Ok(()),
             PhoneStatus::SignedIn | PhoneStatus::SignedOut => Err(SessionCode::Reauthenticate),
-            PhoneStatus::NeedsConfiguration | PhoneStatus::Refused => Err(SessionCode::Revoked),
+            PhoneStatus::Excluded | PhoneStatus::NeedsConfiguration | PhoneStatus::Refused => Err(SessionCode::Revoked),
         }
     }
 }

@@ -11,7 +11,7 @@ use selvedge_broker_core::phones;
 use selvedge_domain::State;
 use selvedge_domain::phone::PhoneStatus;
 use selvedge_domain::policy::Principal;
-use selvedge_domain::rows::{Device, Directory, Portal, Sighting, Transport, User};
+use selvedge_domain::rows::{Device, Directory, Portal, PortalGroup, Sighting, Transport, User};
 use selvedge_proto::control::{Open, PhoneInfo, PhoneSettings, Visit, VisitPurpose};
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::Kind;
@@ -63,7 +63,7 @@ pub(super) async fn describe(edge: &Edge, end: &End, visit: &Visit) -> Result<Ph
     let device = find(&state, end, &visit.grant).ok_or(SessionCode::Refused)?;
     let login = match state.phone_status(&device, now_ms) {
         PhoneStatus::SignedIn => state.phone_login(&device),
-        PhoneStatus::SignedOut => None,
+        PhoneStatus::SignedOut | PhoneStatus::Excluded => None,
         PhoneStatus::NeedsConfiguration | PhoneStatus::Refused => {
             record_refusal(edge, end, visit, &device).await;
             return Err(SessionCode::Refused);
@@ -123,7 +123,11 @@ pub(super) fn settings(edge: &Edge, end: &End, state: &State) -> Option<PhoneSet
         // The portal keeps the key from another broker, or reports that it has none.
         Ok(_) | Err(_) => Vec::new(),
     };
+    let host = access.endpoint.rsplit_once(':')?.0;
+    let is_shared = hosts_in(&edge.public_url).any(|public| public.eq_ignore_ascii_case(host))
+        || state.by_id::<PortalGroup>(access.group).is_some_and(|group| group.spec.name == PortalGroup::BUILT_IN);
     Some(PhoneSettings {
+        shared_host: if is_shared { host.to_owned() } else { String::new() },
         private_key,
         sign_in_url: format!("{}/phone/sign-in", edge.public_url),
         port: access.port()?.into(),

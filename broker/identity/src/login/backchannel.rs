@@ -106,7 +106,10 @@ async fn apply(
     let logins = state.logins_ended_by(&command);
     let result = propose(context, command).await;
     let (actor, name) = match named.or_else(|| state.by_id::<User>(logins.first()?.user?)) {
-        Some(user) => (format!("user/{}", user.id()), user.user_name),
+        Some(user) => {
+            context.logouts.note(user.id(), context.cluster.now_ms());
+            (format!("user/{}", user.id()), user.user_name)
+        }
         None => (format!("directory/{}", directory.id()), directory.name.clone()),
     };
     let by = By { actor: &actor, name: &name, source: &source.to_string() };

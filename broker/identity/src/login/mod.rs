@@ -23,7 +23,7 @@ pub mod page;
 mod pauses;
 pub mod phones;
 mod portal;
-mod recheck;
+pub(crate) mod recheck;
 mod restart;
 mod saml;
 mod sealed;

@@ -33,6 +33,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(15);
 /// How often to try to record what providers answered, and the pause in between.
 const RECORD_ATTEMPTS: u32 = 10;
 const RECORD_AGAIN: Duration = Duration::from_secs(2);
+const CONFIRM_AFTER: Duration = Duration::from_secs(2);
 const REFRESH_TOKEN: &str = selvedge_domain::decide::REFRESH_TOKEN;
 /// How long a login lasts while its checks are deferred. A leaver could otherwise stay by exhausting their own rate limit.
 const DEFERRED_MS_MAX: u64 = 3 * 3_600_000;
@@ -45,6 +46,24 @@ enum Answer {
     Left,
     /// GitHub cannot answer about this user now.
     Deferred { why: &'static str, wait: Duration },
+}
+
+/// When this broker last received a provider's logout of each user. Their other logins are due at once, because Keycloak
+/// reports only one session when it ends them all.
+#[derive(Default)]
+pub(crate) struct Logouts(Mutex<BTreeMap<Id, u64>>);
+
+impl Logouts {
+    pub(crate) fn note(&self, user: Id, now_ms: u64) {
+        self.0.lock().insert(user, now_ms);
+    }
+
+    /// Forgets the older ones, after which the regular checks have been due.
+    fn since(&self, oldest_ms: u64) -> BTreeMap<Id, u64> {
+        let mut all = self.0.lock();
+        all.retain(|_, at_ms| *at_ms >= oldest_ms);
+        all.clone()
+    }
 }
 
 /// Confirms logins until `stop`.
@@ -87,13 +106,15 @@ fn is_due(context: &IdentityContext, state: &State, interval: Duration) -> impl 
     let (now_ms, interval_ms) = (context.cluster.now_ms(), interval.as_millis() as u64);
     // Without a lease, this state may be older than what others have decided.
     let is_fresh = context.cluster.lease().open();
+    let logouts = context.logouts.since(now_ms.saturating_sub(interval_ms));
     move |login| {
         let due_ms = login.checked_ms + interval_ms;
         let wait_ms = || turn(&brokers, context.cluster.node(), login) * TURN_MS.min(interval_ms);
+        let is_in_doubt =
+            login.user.and_then(|user| logouts.get(&user)).is_some_and(|at_ms| login.checked_ms <= *at_ms);
         is_fresh
             && login.checked_ms != 0
-            && due_ms <= now_ms
-            && due_ms + wait_ms() <= now_ms
+            && (is_in_doubt || (due_ms <= now_ms && due_ms + wait_ms() <= now_ms))
             && state.user_in(login).is_some()
     }
 }
@@ -249,11 +270,11 @@ async fn ask_github(
     let provider = context.providers.github(directory)?;
     let tokens = Tokens::decode(token)?;
     let mut next_token = None;
-    let mut member = provider.member(&tokens).await;
+    let mut member = github_member(&provider, &tokens).await;
     if matches!(member, Err(github::Error::TokenInvalid)) {
         let tokens = provider.refresh(secret, &tokens).await?;
         next_token = Some(tokens.encode());
-        member = provider.member(&tokens).await;
+        member = github_member(&provider, &tokens).await;
     }
     match member {
         Ok(member) => Ok(Answer::Continues { next_token, member: Some(member) }),
@@ -263,6 +284,17 @@ async fn ask_github(
         Err(_) if next_token.is_some() => Ok(Answer::Continues { next_token, member: None }),
         Err(github::Error::Deferred { why, wait }) => Ok(Answer::Deferred { why, wait }),
         Err(github::Error::Provider(error)) => Err(error),
+    }
+}
+
+/// GitHub sometimes rejects a valid token, so a rejection has to be repeated.
+async fn github_member(provider: &github::Github<'_>, tokens: &Tokens) -> Result<GithubMember, github::Error> {
+    match provider.member(tokens).await {
+        Err(github::Error::TokenInvalid) => {
+            tokio::time::sleep(CONFIRM_AFTER).await;
+            provider.member(tokens).await
+        }
+        answer => answer,
     }
 }
 

@@ -9,7 +9,7 @@ use std::{fmt, io};
 
 use futures::StreamExt as _;
 use futures::future::join_all;
-use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::buffered::BufWriter;
 use object_store::path::Path as Key;
 use object_store::{ObjectStore as _, ObjectStoreExt as _, RetryConfig};
@@ -40,8 +40,8 @@ pub struct Bucket {
     pub prefix: String,
     /// URL of the service, unless it is AWS.
     pub endpoint: Option<String>,
-    /// The bucket's region.
-    pub region: String,
+    /// The bucket's region; otherwise `us-east-1`, unless there is no access key and `AWS_REGION` is set.
+    pub region: Option<String>,
     /// An access key's ID and the file with its secret; otherwise `AWS_*` variables or the machine's role are used.
     pub access_key: Option<(String, PathBuf)>,
 }
@@ -176,16 +176,20 @@ impl Bucket {
         if let Some(endpoint) = &self.endpoint {
             builder = builder.with_endpoint(endpoint).with_allow_http(endpoint.starts_with("http://"));
         }
+        if let Some(region) = &self.region {
+            builder = builder.with_region(region);
+        }
+        // Buckets with Object Lock require a checksum, but R2 refuses it on parts. The signature covers the content too.
+        if !builder.get_config_value(&AmazonS3ConfigKey::Endpoint).is_some_and(|url| is_r2(&url)) {
+            builder = builder.with_checksum_algorithm(Checksum::SHA256);
+        }
         builder
             .with_bucket_name(&self.name)
-            .with_region(&self.region)
             .with_retry(RetryConfig {
                 max_retries: RETRIES_MAX,
                 retry_timeout: RETRY_TIMEOUT,
                 ..RetryConfig::default()
             })
-            // Buckets with Object Lock require one.
-            .with_checksum_algorithm(Checksum::SHA256)
             // Not every compatible service has it.
             .with_disable_bulk_delete(true)
             .build()
@@ -195,6 +199,11 @@ impl Bucket {
     fn key(&self, name: &str) -> Key {
         Key::from(format!("{}/{name}", self.prefix))
     }
+}
+
+fn is_r2(endpoint: &str) -> bool {
+    reqwest::Url::parse(endpoint)
+        .is_ok_and(|url| url.domain().is_some_and(|it| it.ends_with(".r2.cloudflarestorage.com")))
 }
 
 async fn copy(from: &Path, partial: &Path, to: &Path) -> io::Result<u64> {

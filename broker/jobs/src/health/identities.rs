@@ -1,9 +1,9 @@
-//! Health findings about identities: those that a restore has quarantined, and those that several machines share.
+//! Health findings about identities: those that a restore has quarantined, that exist twice, or that several machines share.
 
 use selvedge_api::health::{Finding, FindingKind, Subject};
 use selvedge_domain::enrolled::Enrolled;
 use selvedge_domain::rows::{Directory, EnrolKind, User};
-use selvedge_domain::{Id, State};
+use selvedge_domain::{Id, State, words};
 
 use crate::JobsContext;
 
@@ -31,6 +31,22 @@ pub(crate) fn quarantined(state: &State) -> Option<Finding> {
         hex::encode(&cluster.cluster_id)
     );
     (!counts.is_empty()).then(|| Finding::new(FindingKind::IdentitiesQuarantined, Subject::Cluster, message, next))
+}
+
+/// Local users whom a directory has too, and who would stay if it offboarded them.
+pub(crate) fn twins(state: &State) -> Option<Finding> {
+    let mut twins = state.twins();
+    twins.sort_by_key(|(_, twin)| twin.is_enabled());
+    let describe = |(local, twin): &(User, User)| {
+        format!("`{}`{}", local.user_name, if twin.is_enabled() { "" } else { " (disabled in the directory)" })
+    };
+    let names: Vec<String> = twins.iter().map(describe).collect();
+    let message = format!(
+        "these users also have a local account, which their directory cannot disable: {}",
+        words::some_of(&names)
+    );
+    let next = "run `selvedge user merge NAME`; to keep an owner's account, rename it with `selvedge user rename`";
+    (!names.is_empty()).then(|| Finding::new(FindingKind::LocalTwins, Subject::Cluster, message, next.to_owned()))
 }
 
 /// Connectors, gateways, agents and portals whose identity is in use on several machines.

@@ -125,6 +125,7 @@ pub(crate) fn of_cluster(context: &JobsContext, state: &Applied, status: &Status
     findings.extend(slow::findings(state, context.cluster.troubles()));
     slow::advise_by_cause(&mut findings);
     findings.extend(identities::quarantined(state));
+    findings.extend(identities::twins(state));
     findings.extend(identities::cloned(context, state));
     findings.extend(versions(state, status));
     findings.extend(crate::ca::health::findings(context, state, status.now_ms));

@@ -17,6 +17,9 @@ pub enum Error {
     Authentication(String),
     #[error("sending failed: {0}")]
     Send(String),
+    /// All mail has to wait.
+    #[error("the account has reached its sending limit, so mail is paused: {0}")]
+    Quota(String),
     #[error("timed out")]
     Timeout,
     #[error("the URL returned HTTP status {0}")]

@@ -7,7 +7,6 @@ use selvedge_domain::rows::{Channel, User};
 use selvedge_domain::spec::ChannelType;
 use selvedge_proto::jobs;
 use selvedge_types::Backoff;
-use serde_json::Value;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::queue::Queue;
@@ -19,6 +18,8 @@ use crate::JobsContext;
 const RECONNECT: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 /// Servers limit this too. Changed settings take effect with the next connection.
 const MAILS_PER_CONNECTION_MAX: usize = 50;
+/// Shorter than the time for which a failure stays a finding.
+const QUOTA_PAUSE: Duration = Duration::from_secs(10 * 60);
 const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Returns true if a mail server is configured.
@@ -29,11 +30,7 @@ pub fn has_mail(state: &State) -> bool {
 /// A user's primary or first SCIM address, or else their user name if that is an address. Not for secrets: their
 /// directory can change it.
 pub fn address_of(user: &User) -> Option<Address> {
-    // Empty for a user without attributes.
-    let attributes: Value = serde_json::from_str(&user.attributes).unwrap_or_default();
-    let emails = attributes["emails"].as_array().map(Vec::as_slice).unwrap_or_default();
-    let email = emails.iter().find(|email| email["primary"] == true).or(emails.first());
-    email.and_then(|email| email["value"].as_str()?.trim().parse().ok()).or_else(|| user.user_name.parse().ok())
+    user.email().and_then(|email| email.parse().ok()).or_else(|| user.user_name.parse().ok())
 }
 
 /// Queues all of these mails, or none. **Durability:** none; they are lost if this broker stops first.
@@ -63,7 +60,10 @@ pub(super) async fn run(context: &JobsContext) {
             status::note_dropped(context, &settings, expired, &Error::Expired);
         } else if let Err(error) = deliver(context, &settings, &mut backoff).await {
             status::note_failure(context, &settings, &error);
-            sleep(backoff.fail()).await;
+            match error {
+                Error::Quota(_) => wait_for_quota(context, &settings).await,
+                _ => sleep(backoff.fail()).await,
+            }
         }
     }
 }
@@ -98,6 +98,14 @@ async fn wait_for_mail(context: &JobsContext) {
                 () = queued => {}
             },
         }
+    }
+}
+
+/// Ends early if an administrator changes the mail server.
+async fn wait_for_quota(context: &JobsContext, settings: &Settings) {
+    let until = Instant::now() + QUOTA_PAUSE;
+    while Instant::now() < until && mail_settings(context).as_ref() == Some(settings) {
+        sleep(Duration::from_secs(1)).await;
     }
 }
 

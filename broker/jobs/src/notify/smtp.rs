@@ -36,6 +36,19 @@ const QUIT_TIMEOUT: Duration = Duration::from_secs(1);
 const START_MAIL_INPUT: u16 = 354;
 /// Replies about the whole connection, whatever the command: shutting down, and authentication required.
 const CONNECTION_REPLIES: [u16; 2] = [421, 530];
+/// How providers say that the sender has reached a limit, often with a code that means "never".
+const QUOTA_REPLIES: [&str; 7] = [
+    // Gmail and its relay.
+    "5.4.5 ",
+    "5.7.1 Daily SMTP relay",
+    // Exchange Online: the limits of a mailbox, and those of a tenant.
+    "5.2.0 STOREDRV.Submission.Exception:SubmissionQuotaExceededException",
+    "5.1.90 ",
+    "5.7.232 ",
+    "5.7.233 ",
+    // Amazon SES.
+    "Throttling failure: Daily message quota",
+];
 
 /// The settings of a mail server.
 pub struct MailServer {
@@ -213,7 +226,7 @@ fn credentials(channel: &Channel, host: &str, password: Option<&str>) -> Result<
 }
 
 fn refusal(to: String, error: SmtpError) -> Error {
-    match error.status().map(u16::from).filter(|code| !CONNECTION_REPLIES.contains(code)) {
+    match error.status().map(u16::from).filter(|code| !CONNECTION_REPLIES.contains(code) && !is_quota(&error)) {
         Some(_) if error.is_permanent() => Error::Rejected { to, reply: describe(&error) },
         Some(_) => Error::Deferred { to, reply: describe(&error) },
         None => failure(error),
@@ -222,7 +235,9 @@ fn refusal(to: String, error: SmtpError) -> Error {
 
 /// A content filter may quote an invitation's link, and auditors and alert channels see the reply.
 fn without_urls(mut error: Error) -> Error {
-    if let Error::Rejected { reply, .. } | Error::Deferred { reply, .. } | Error::Send(reply) = &mut error {
+    if let Error::Rejected { reply, .. } | Error::Deferred { reply, .. } | Error::Send(reply) | Error::Quota(reply) =
+        &mut error
+    {
         let words: Vec<&str> = reply.split(' ').map(|word| if word.contains('/') { "[URL]" } else { word }).collect();
         *reply = words.join(" ");
     }
@@ -230,7 +245,12 @@ fn without_urls(mut error: Error) -> Error {
 }
 
 fn failure(error: SmtpError) -> Error {
-    Error::Send(describe(&error))
+    if is_quota(&error) { Error::Quota(describe(&error)) } else { Error::Send(describe(&error)) }
+}
+
+fn is_quota(error: &SmtpError) -> bool {
+    let reply = error.source().filter(|_| error.status().is_some()).map(cause::describe).unwrap_or_default();
+    QUOTA_REPLIES.iter().any(|start| reply.starts_with(start))
 }
 
 /// Quotes only well-formed SMTP replies: anything else may come from any server that a broker can reach.

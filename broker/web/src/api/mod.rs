@@ -117,6 +117,7 @@ pub fn routes() -> Vec<Described> {
         entry(Manage, routes!(accounts::regroup)),
         entry(Manage, routes!(accounts::rename)),
         entry(Own, routes!(accounts::set_owner)),
+        entry(Manage, routes!(accounts::merge)),
         entry(Disable, routes!(accounts::unlock)),
         entry(Manage, routes!(accounts::delete)),
         for_leads(entry(Read, routes!(people::groups))),

@@ -40,9 +40,12 @@ pub struct Set {
     /// Whether devices and phones that users enrol need an administrator's approval
     #[arg(long, value_name = "true|false", num_args = 0..=1, default_missing_value = "true", hide_possible_values = true)]
     approve_devices: Option<bool>,
-    /// Whether local users can replace a forgotten password by mail; it still takes their authenticator app
+    /// Whether local users can replace a forgotten password by mail; needs a mail server, and their authenticator app
     #[arg(long, value_name = "true|false", num_args = 0..=1, default_missing_value = "true", hide_possible_values = true)]
     password_recovery: Option<bool>,
+    /// How long a sign-in with a passkey or password lasts, from 5m to 90d; a week by default
+    #[arg(long, value_parser = crate::duration::parse)]
+    login_life: Option<std::time::Duration>,
     #[command(flatten)]
     change: Change,
 }
@@ -81,7 +84,9 @@ impl Set {
     fn changed(&self, stored: Option<Object>) -> anyhow::Result<Organisation> {
         let old = match stored {
             Some(Object::Organisation(old)) => old,
-            _ if self.name.is_none() && self.approve_devices.or(self.password_recovery).is_some() => {
+            _ if self.name.is_none()
+                && (self.approve_devices.or(self.password_recovery).is_some() || self.login_life.is_some()) =>
+            {
                 Organisation { name: "default".to_owned(), display_name: "Selvedge".to_owned(), ..Default::default() }
             }
             _ if self.name.is_none() => anyhow::bail!("the organisation has no name yet: add `--name NAME`"),
@@ -100,6 +105,9 @@ impl Set {
             logo,
             approve_devices: self.approve_devices.unwrap_or(old.approve_devices),
             password_recovery: self.password_recovery.unwrap_or(old.password_recovery),
+            login_life_s: self
+                .login_life
+                .map_or(old.login_life_s, |life| life.as_secs().try_into().unwrap_or(u32::MAX)),
         })
     }
 }

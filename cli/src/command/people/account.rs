@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use reqwest::Method;
 use selvedge_api::Verbatim;
-use selvedge_api::invitations::{UserResend, is_list};
-use selvedge_api::people::{Invited, NewUser, Regrouped, UserGroups, UserOwner, UserRename, UserReset, WhichLocalUser};
+use selvedge_api::invitations::{UserImport, UserResend, is_list};
+use selvedge_api::people::{
+    Invited, NewUser, Regrouped, UserGroups, UserMerge, UserOwner, UserRename, UserReset, WhichLocalUser,
+};
 use serde::Serialize;
 
 use super::identity::{Several, Which};
@@ -84,6 +86,16 @@ pub enum Command {
         #[arg(long)]
         remove: bool,
     },
+    /// Give a local user's groups and end dates to their twin in a directory, and delete the local user
+    ///
+    /// The user then signs in as the directory's user, also on their devices.
+    Merge {
+        #[command(flatten)]
+        which: Which,
+        /// The directory's user (default: the one with the same name or address)
+        #[arg(long, value_name = "DIRECTORY/NAME")]
+        into: Option<String>,
+    },
     /// Unlock a local user after too many failed sign-ins
     Unlock(Which),
     /// Delete a local user; closes their sessions
@@ -120,7 +132,8 @@ pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<Exi
                     expires.is_none(),
                     "`--expires` needs a single user: import a table with the column `End date`"
                 );
-                return invitations::import(user_name, group, delivery, global).await;
+                let users = UserImport { list: user_name, groups: group, ..UserImport::default() };
+                return invitations::import(users, delivery, global).await;
             }
             let body = NewUser {
                 user_name,
@@ -155,8 +168,11 @@ pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<Exi
             change("rename", body, "renamed", which, global).await
         }
         Command::Owner { which, remove } => {
-            let done = if remove { "no longer an owner" } else { "now an owner, after signing in again" };
+            let done = if remove { "removed the role `owner`" } else { "made an owner and signed out" };
             change("owner", UserOwner { user: which.name.clone(), owner: !remove }, done, which, global).await
+        }
+        Command::Merge { which, into } => {
+            change("merge", UserMerge { user: which.name.clone(), into }, "merged", which, global).await
         }
         Command::Unlock(which) => {
             change("unlock", WhichLocalUser { user: which.name.clone() }, "unlocked", which, global).await

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use reqwest::Method;
 use selvedge_api::Verbatim;
+use selvedge_api::import_columns::{ColumnMeaning, ImportColumn};
 use selvedge_api::invitations::{ImportProgress, Invitations, Invitee, UserImport, UserResend};
 use selvedge_proto::{os, text_file};
 use serde::Serialize;
@@ -32,6 +33,9 @@ pub enum Command {
         /// A group for all of them, which is created if it is missing; may be repeated
         #[arg(long, alias = "groups", value_delimiter = ',')]
         group: Vec<String>,
+        /// Read a column as email, user_name, name, first_name, last_name, groups, end_date, account_expiry, status, disabled or ignored; may be repeated
+        #[arg(long, value_name = "TITLE=MEANING")]
+        column: Vec<ImportColumn>,
         #[command(flatten)]
         delivery: Delivery,
     },
@@ -71,9 +75,9 @@ pub struct Delivery {
 
 pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Import { file, group, delivery } => {
+        Command::Import { file, group, column, delivery } => {
             let list = read(&file).with_context(|| format!("cannot read `{}`", file.display()))?;
-            import(list, group, delivery, global).await
+            import(UserImport { list, groups: group, columns: column, ..UserImport::default() }, delivery, global).await
         }
         Command::Resend { names, all, unsent, delivery } => {
             resend(UserResend { users: names, all, unsent, ..UserResend::default() }, delivery, global).await
@@ -86,14 +90,8 @@ pub(crate) async fn resend(users: UserResend, delivery: Delivery, global: &Globa
     invite("/api/v1/users/resend", UserResend { dry_run: true, ..body.clone() }, body, delivery, global).await
 }
 
-pub(crate) async fn import(
-    list: String,
-    groups: Vec<String>,
-    delivery: Delivery,
-    global: &Global,
-) -> anyhow::Result<ExitCode> {
-    let life_s = Some(delivery.life.as_secs());
-    let body = UserImport { list, groups, life_s, no_mail: delivery.no_mail, dry_run: false };
+pub(crate) async fn import(users: UserImport, delivery: Delivery, global: &Global) -> anyhow::Result<ExitCode> {
+    let body = UserImport { life_s: Some(delivery.life.as_secs()), no_mail: delivery.no_mail, ..users };
     invite("/api/v1/users/import", UserImport { dry_run: true, ..body.clone() }, body, delivery, global).await
 }
 
@@ -222,6 +220,11 @@ fn print_result(done: &Invitations, saved: Option<&Path>) -> anyhow::Result<()> 
 }
 
 fn say_notes(answer: &Invitations) {
+    let read = answer.columns.iter().filter(|column| column.meaning != ColumnMeaning::Ignored);
+    let read = Vec::from_iter(read.map(|it| format!("`{}` as {}", output::clean(&it.title), it.meaning.as_str())));
+    if !read.is_empty() {
+        warn(format_args!("note: read {}; change that with `--column TITLE=MEANING`", read.join(", ")));
+    }
     for (label, messages) in [("note", &answer.notes), ("skipped", &answer.skipped), ("error", &answer.problems)] {
         messages.iter().take(SHOWN_MAX).for_each(|text| warn(format_args!("{label}: {}", output::clean(text))));
         if messages.len() > SHOWN_MAX {

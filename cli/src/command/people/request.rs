@@ -26,7 +26,7 @@ pub enum Request {
         #[arg(long, alias = "pending")]
         open: bool,
     },
-    /// List the applications that you can request; needs `selvedge login`
+    /// As an administrator or team lead, list the applications that you can request; other users run `selvedge client apps`
     #[command(arg = output::json_flag())]
     Available,
     /// Show an access request
@@ -119,7 +119,15 @@ pub(crate) async fn run(command: Request, global: &Global) -> anyhow::Result<Exi
             answer(&id, true, life.unwrap_or_default(), how, global).await
         }
         Request::Available => {
+            anyhow::ensure!(
+                global.selected_context()?.is_some(),
+                "this needs `selvedge login`; without a role, run `selvedge client apps`, which marks what you can request"
+            );
             let answer: Verbatim<RequestableList> = crate::command::client(global)?.read(AVAILABLE, &[]).await?;
+            if answer.applications.is_empty() && !output::is_json() {
+                crate::command::warn("No policy lets you request access from here.");
+                return Ok(ExitCode::SUCCESS);
+            }
             output::list(&answer, &["application", "target"], |it| output::cells![it.segment, it.target])?;
             Ok(ExitCode::SUCCESS)
         }

@@ -79,7 +79,7 @@ pub(super) fn of_fields() -> Vec<(&'static str, Value)> {
         ("Software.sites[] Directory.scopes[] Filter.segments[] IdentityHeaders.directories[]", filled.clone()),
         ("Posture.source", json!({ "anyOf": [{ "const": "" }, name()] })),
         ("Directory.scopes[]", json!({ "pattern": "^[!-+.-~-]+$" })),
-        ("Directory.login_life_s", zero_or(300, 90 * 24 * 3_600)),
+        ("Directory.login_life_s Organisation.login_life_s", zero_or(300, 90 * 24 * 3_600)),
         ("Posture.max_age_s", zero_or(POSTURE_AGE_S_MIN, POSTURE_AGE_S_MAX)),
         ("Posture.files[]", json!({ "anyOf": [text("/.*"), file] })),
         ("RequiredCertificate.path RequiredCertificate.key", text("/.*")),

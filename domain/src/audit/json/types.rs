@@ -208,6 +208,7 @@ events! {
         logo: String = crate::logo::summary(&r.spec.logo) => "A short hash of the logo, if there is one.",
         approve_devices: bool = r.spec.approve_devices => "True if new devices need approval.",
         password_recovery: bool = r.spec.password_recovery => "True if passwords can be recovered by mail.",
+        login_life_s: u32 = r.spec.login_life_s => "Lifetime of local sign-ins, in seconds; 0 for the default.",
     }
     /// A posture profile was created or changed.
     "posture.put" PosturePut(r: rows::Posture) {

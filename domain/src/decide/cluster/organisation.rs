@@ -16,6 +16,7 @@ pub(crate) fn put(draft: &mut Draft, new: &spec::Organisation) -> Result<(), Rej
             return Err(wrong(format!("`{field}` must be one line of at most {TEXT_CHARS_MAX} visible characters")));
         }
     }
+    crate::decide::people::directory::check_login_life(new.login_life_s).map_err(wrong)?;
     if !new.logo.is_empty() {
         Logo::parse(&new.logo).map_err(|error| wrong(format!("`logo`: {error}")))?;
     }

@@ -182,7 +182,7 @@ pub(crate) fn check_renewal(draft: &Draft, device: &Device, user: &User) -> Resu
     match draft.state.phone_status(device, draft.now_ms()) {
         PhoneStatus::SignedIn | PhoneStatus::SignedOut => Ok(()),
         PhoneStatus::NeedsConfiguration => Err(denied("this phone needs a new configuration: add it again")),
-        PhoneStatus::Refused => Err(not_admitted(user)),
+        PhoneStatus::Excluded | PhoneStatus::Refused => Err(not_admitted(user)),
     }
 }
 

@@ -150,7 +150,7 @@ fn a_phone_reaches_only_listed_applications_that_a_policy_allows() {
 
     company.admin(apply(objects("{kind: Group, name: mobile, users: [bob]}")));
     assert_eq!(company.verdict("crm.corp.test"), "not_for_phones");
-    assert_eq!(company.status(), PhoneStatus::Refused);
+    assert_eq!(company.status(), PhoneStatus::Excluded);
 }
 
 #[test]

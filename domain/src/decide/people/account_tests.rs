@@ -15,6 +15,7 @@ use crate::{sha256, spec};
 
 mod provisioned;
 mod self_service;
+mod twins;
 
 const HOUR_MS: u64 = 3_600_000;
 

@@ -182,9 +182,12 @@ fn check(settings: &spec::Directory) -> Result<(), Rejected> {
             "`{text}` is not a single scope or level: list each separately, without spaces or commas"
         ));
     }
-    let life_s = settings.login_life_s;
+    check_login_life(settings.login_life_s).or_else(wrong)
+}
+
+pub(crate) fn check_login_life(life_s: u32) -> Result<(), String> {
     if life_s != 0 && !(LOGIN_LIFE_S_MIN..=LOGIN_LIFE_S_MAX).contains(&life_s) {
-        return wrong(format!("`login_life_s` must be between {LOGIN_LIFE_S_MIN} and {LOGIN_LIFE_S_MAX}"));
+        return Err(format!("`login_life_s` must be between {LOGIN_LIFE_S_MIN} and {LOGIN_LIFE_S_MAX}"));
     }
     Ok(())
 }

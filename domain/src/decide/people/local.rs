@@ -86,6 +86,7 @@ pub(crate) fn change(draft: &mut Draft, ChangeUser { user, change }: &ChangeUser
         }
         UserChange::Rename(names) => rename(draft, &directory, user, names)?,
         UserChange::Owner(is_owner) => set_owner(draft, &directory, &user, *is_owner)?,
+        UserChange::Merge(into) => super::twin::merge(draft, user, *into)?,
         UserChange::Delete(()) => user::remove(draft, user),
     }
     Ok(())

@@ -32,7 +32,7 @@ pub(crate) fn log_in(draft: &mut Draft, login: &LogIn) -> Result<(), Rejected> {
     let directory = draft.state.by_id::<Directory>(login.directory);
     let directory = directory.ok_or_else(|| not_found("directory", login.directory))?;
     super::provider_logout::check_login(draft.state, login)?;
-    let usual = spec::Directory::default();
+    let usual = draft.state.local_sign_in();
     let settings = directory.login.as_deref().or(login.local.map(|_| &usual));
     let settings = settings.ok_or_else(|| denied("this directory has no identity provider"))?;
     if draft.is_cautious() && login.local.is_some() != (login.method == Login::LOCAL) {

@@ -32,5 +32,6 @@ mod restriction_tests;
 mod role_tests;
 pub(super) mod sign_out;
 pub(super) mod sync;
+mod twin;
 pub(super) mod user;
 pub(super) mod user_list;

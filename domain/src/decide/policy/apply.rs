@@ -88,7 +88,8 @@ pub(crate) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
         if seen.iter().any(|key| key.kind == Kind::Segment) {
             publish::displace(draft)?;
         }
-        if seen.iter().any(|key| matches!(key.kind, Kind::Directory | Kind::PortalGroup)) {
+        let is_local = |kind| kind == Kind::Organisation && draft.state.supports(Feature::LocalLoginLife);
+        if seen.iter().any(|key| matches!(key.kind, Kind::Directory | Kind::PortalGroup) || is_local(key.kind)) {
             lifetime::shorten_logins(draft);
         }
     }

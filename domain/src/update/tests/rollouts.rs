@@ -131,6 +131,45 @@ fn a_canary_goes_first_and_an_interruption_restarts_its_soak_time_or_fails_it() 
 }
 
 #[test]
+fn a_canary_fails_if_it_alone_cannot_reach_an_application() {
+    for is_outage in [false, true] {
+        let mut world = World::with_brokers_on(NEW);
+        let [other, canary] = [Connector, Connector].map(|kind| world.add(kind));
+        world.change(&[], canaries(&[canary], 0));
+        world.change(&[], start());
+        world.after(0);
+        world.report(canary, Stage::Updated);
+        world.after(0);
+        for (machine, is_down) in [(canary, true), (other, is_outage)] {
+            let Subject::Connector(id) = machine else { unreachable!() };
+            let down = Vec::from_iter(is_down.then(|| "wiki:443".to_owned()));
+            let report = crate::rows::Availability { connector: Some(id), up: true, down, ..Default::default() };
+            world.replica.state.put(&report);
+        }
+        world.after(1);
+        assert_eq!(world.after(10).contains(&other), is_outage);
+        assert_eq!(world.plan(canary).failure.is_some_and(|it| it.reason.contains("`wiki:443`")), !is_outage);
+    }
+}
+
+#[test]
+fn windows_on_one_host_that_never_overlap_are_a_stall_at_any_hour() {
+    let mut world = World::with_brokers_on(NEW);
+    let connector = world.add(Connector);
+    let broker = Observed { host: Some("shared".into()), ..running(OLD) };
+    *world.machine(LEADER) = broker.clone();
+    *world.machine(connector) =
+        Observed { unsupported: Some("with its broker".into()), follows_broker: true, ..broker };
+    world.change(&[world.plan(connector).group], with_window("03:00-04:00"));
+    world.change(&[UpdateGroup::BROKERS], with_window("01:00-02:00"));
+    world.change(&[UpdateGroup::BROKERS], start());
+    for _ in 0..4 {
+        assert!(world.after(60).is_empty());
+        assert!(world.plan(LEADER).stall_reason.contains("`brokers` and `connectors/g`"));
+    }
+}
+
+#[test]
 fn revoked_machines_and_those_without_an_updater_block_nothing() {
     let mut world = World::with_brokers_on(NEW);
     let [container, revoked, last] = [Connector; 3].map(|kind| world.add(kind));

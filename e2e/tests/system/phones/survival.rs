@@ -1,9 +1,13 @@
 //! A phone changes networks, and brokers and portals die.
 
-use selvedge_e2e::phone::start_portal;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+
+use selvedge_e2e::network::sh;
+use selvedge_e2e::phone::{ENDPOINT, Phone, start_portal};
 use selvedge_e2e::shop::{self, talk};
 use selvedge_e2e::sites::PUBLIC;
-use selvedge_e2e::{wait, wait_for};
+use selvedge_e2e::{DEADLINE, wait, wait_for};
 
 use super::{Office, address, assert_cut, echo};
 
@@ -67,4 +71,49 @@ fn a_signed_in_phone_keeps_applications_with_offline_access() {
     office.session(&phone);
     office.call(&phone);
     assert_eq!(phone.resolve("wiki.internal"), None);
+}
+
+#[test]
+#[ignore = "interop"]
+fn downloads_pass_a_small_interface_and_a_small_ipv6_path() {
+    let Some(office) = Office::open(1, "") else { return };
+    let phone = office.signed_in("ann", "pixel", 2);
+    let mut session = office.session(&phone);
+    sh("ip link set wan mtu 1280");
+    download(&mut session);
+
+    // Only the way back leads through the router.
+    Phone::new("router", 9)
+        .ok("ip address add 2001:db8::9/64 dev eth0 nodad; sysctl -qw net.ipv6.conf.all.forwarding=1
+         ip route add 2001:db8:1::2 via 2001:db8::2 mtu lock 1300");
+    sh("ip link set wan mtu 1500; sysctl -qw net.ipv6.conf.wan.accept_redirects=0
+        ip address add 2001:db8::1/64 dev wan nodad; ip route add 2001:db8:1::2 via 2001:db8::9");
+    phone.ok("ip address add 2001:db8::2/64 dev eth0 nodad; ip address add 2001:db8:1::2 dev eth0 nodad
+         ip route add 2001:db8::1 dev eth0 src 2001:db8:1::2
+         wg set pixel peer $(wg show pixel peers) endpoint [2001:db8::1]:51820");
+    download(&mut session);
+    assert!(sh("ip route get 2001:db8:1::2").contains("mtu 1300"));
+}
+
+/// Has the application return enough for batches of full packets.
+fn download(session: &mut TcpStream) {
+    let line = [&[b'x'; 30_000][..], b"\n"].concat();
+    session.set_read_timeout(Some(DEADLINE)).unwrap();
+    session.write_all(&line).unwrap();
+    session.read_exact(&mut vec![0; line.len()]).expect("the download");
+}
+
+#[test]
+#[ignore = "interop"]
+fn a_phone_whose_user_leaves_the_group_still_resolves_public_names() {
+    let Some(office) = Office::open(1, "") else { return };
+    let mut phone = office.signed_in("ann", "pixel", 2);
+    let session = office.session(&phone);
+    office.deployment.apply_lines("{kind: Group, name: others, users: [eve@test.example]}");
+    office.deployment.ok(&["phone", "enable", "--group", "others", "--all-applications", "--endpoint", ENDPOINT]);
+    assert_cut(session, "the change of groups");
+    phone.disconnect();
+    phone.connect(&office.deployment.path("pixel.conf"));
+    wait("a public name", || phone.resolve("www.example") == PUBLIC.parse().ok());
+    assert_eq!(phone.resolve("shop.internal"), None);
 }

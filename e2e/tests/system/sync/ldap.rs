@@ -28,6 +28,8 @@ fn openldap_faults_remove_nobody() {
     office.assert_refused(&limited, FAILED, "size limit");
     office.assert_refused(&SETTINGS.replace("reader", "expired"), FAILED, "password has expired");
     office.assert_refused(&SETTINGS.replace("ca = ", "# "), FAILED, "UnknownIssuer");
+    // The server's own certificate needs no matching name.
+    office.sync(&SETTINGS.replace("ldap-ca.pem", "ldap.pem").replace("127.0.0.1", "localhost"), APPLIED);
     office.assert_refused(&SETTINGS.replace("636", &relay_that_breaks_off().to_string()), FAILED, "broke off");
     // The second server takes over.
     office.assert_refused(&SETTINGS.replace("637", &relay_that_breaks_off().to_string()), APPLIED, "broke off");
@@ -162,6 +164,21 @@ fn a_standby_takes_over_from_an_instance_that_fails() {
     office.deployment.keep("standby", standby);
     office.change("replace cn=gus,ou=staff shadowExpire 1");
     wait("the takeover", || office.user("gus")["active"] == false);
+}
+
+#[test]
+#[ignore = "interop"]
+fn a_wrong_password_is_not_repeated_and_a_corrected_one_is_tried_at_once() {
+    const NAME: &str = "sync::ldap::a_wrong_password_is_not_repeated_and_a_corrected_one_is_tried_at_once";
+    let Some(mut office) = Office::start(NAME, "slapd") else { return };
+    let password = office.deployment.path("reader-password");
+    std::fs::write(&password, "wrong").unwrap();
+    let service = office.command(&SETTINGS.replace("'password'", "'reader-password'"));
+    office.deployment.keep("sync", service);
+    let last_run = || office.deployment.get("directories/people/sync")["last_run"].clone();
+    wait("the pause", || last_run().to_string().contains("only once an hour"));
+    std::fs::copy(office.deployment.path("password"), password).unwrap();
+    wait("a run", || last_run()["outcome"] == "applied");
 }
 
 /// Ann's ssh session outlives the renaming and moving of her and her group, and ends when she is disabled.

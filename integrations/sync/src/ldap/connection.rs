@@ -3,20 +3,18 @@
 //! Referrals are never followed: that would send the password to a server that nobody configured.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ldap3::asn1::parse_tag;
 use ldap3::controls::{ControlType, PagedResults, RawControl};
 use ldap3::{Ldap, LdapConnAsync, LdapConnSettings, LdapResult, Scope, SearchResult};
 
 use super::entry::Entry;
-use super::error::PASSWORD_POLICY;
+use super::error::{PASSWORD_POLICY, is_wrong_password};
 use super::schema::Query;
 use super::{Error, Settings};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The longest wait for one message.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// OpenLDAP's default limit, and half of Active Directory's.
 const PAGE_SIZE: i32 = 500;
 const NO_SUCH_OBJECT: u32 = 32;
@@ -25,6 +23,7 @@ const PAGES_MAX: usize = 2_000;
 
 pub(super) struct Connection {
     ldap: Ldap,
+    timeout: Duration,
     /// The root DSE, which describes the server. Empty if the server hides it.
     pub root: Entry,
 }
@@ -33,6 +32,9 @@ impl Connection {
     pub async fn open(url: &str, settings: &Settings) -> Result<Self, Error> {
         // This refuses an empty password, which servers would accept as an anonymous bind.
         let password = crate::config::read_secret(&settings.password_file)?;
+        if !settings.wrong_password.may_try(&password, Instant::now()) {
+            return Err(Error::WrongPassword(settings.bind_dn.clone()));
+        }
         let tls = Arc::new(crate::trust::client_config(settings.ca.as_deref())?);
         // `ldaps` ignores StartTLS, and `ldap` fails if the server refuses it.
         let options = LdapConnSettings::new().set_config(tls).set_starttls(true).set_conn_timeout(CONNECT_TIMEOUT);
@@ -42,12 +44,18 @@ impl Connection {
         // The driver ends when `ldap` is dropped. If it fails, so does every request.
         selvedge_proto::spawn(driver.drive());
         let explain = RawControl { ctype: PASSWORD_POLICY.to_owned(), crit: false, val: None };
-        let result =
-            ldap.with_timeout(CONNECT_TIMEOUT).with_controls(explain).simple_bind(&settings.bind_dn, &password).await?;
+        let result = ldap
+            .with_timeout(settings.timeout())
+            .with_controls(explain)
+            .simple_bind(&settings.bind_dn, &password)
+            .await?;
         if result.rc != 0 {
+            if is_wrong_password(&result) {
+                settings.wrong_password.note(&password, Instant::now());
+            }
             return Err(Error::Bind { dn: settings.bind_dn.clone(), result: Box::new(result) });
         }
-        let mut connection = Self { ldap, root: Entry::default() };
+        let mut connection = Self { ldap, timeout: settings.timeout(), root: Entry::default() };
         let attributes = ["supportedCapabilities", "currentTime", "isSynchronized"].map(String::from);
         if let Some(root) = connection.entry("", &attributes).await? {
             connection.root = root;
@@ -67,7 +75,7 @@ impl Connection {
         let mut cookie = Vec::new();
         let mut outcome = Ok(());
         for number in 0..PAGES_MAX {
-            let ldap = self.ldap.with_timeout(RESPONSE_TIMEOUT).with_controls(PagedResults { size: PAGE_SIZE, cookie });
+            let ldap = self.ldap.with_timeout(self.timeout).with_controls(PagedResults { size: PAGE_SIZE, cookie });
             let mut page =
                 ldap.streaming_search(&query.base, Scope::Subtree, &query.filter, query.attributes.clone()).await?;
             // Reading on after a failure finds more disabled accounts, and leaves the connection ready for a retry.
@@ -94,7 +102,7 @@ impl Connection {
 
     /// Reads one entry, if it exists.
     pub async fn entry(&mut self, dn: &str, attributes: &[String]) -> Result<Option<Entry>, Error> {
-        let ldap = self.ldap.with_timeout(RESPONSE_TIMEOUT);
+        let ldap = self.ldap.with_timeout(self.timeout);
         let SearchResult(mut items, result) =
             ldap.search(dn, Scope::Base, "(objectClass=*)", attributes.to_vec()).await?;
         if !matches!(result.rc, 0 | NO_SUCH_OBJECT) {

@@ -5,6 +5,7 @@ use ldap3::{LdapError, LdapResult};
 
 /// The control with which OpenLDAP explains a failed bind (draft-behera-ldap-password-policy).
 pub(super) const PASSWORD_POLICY: &str = "1.3.6.1.4.1.42.2.27.8.5.1";
+const WRONG_PASSWORD: &str = "wrong name or password; check `bind_dn` and `password_file`, where spaces count";
 
 /// Why the settings are invalid, or a listing is incomplete.
 #[derive(Debug, thiserror::Error)]
@@ -24,7 +25,9 @@ pub enum Error {
     #[error(transparent)]
     Ca(#[from] crate::trust::Error),
     /// There is no verified TLS connection to the server.
-    #[error("cannot connect to `{url}` with TLS: {cause}; check `url`, `ca` and the names in the server's certificate")]
+    #[error(
+        "cannot connect to `{url}` with TLS: {cause}; check `url`, `ca` and the names in the server's certificate, or give that certificate itself as `ca`"
+    )]
     Connect {
         /// The server.
         url: String,
@@ -42,6 +45,12 @@ pub enum Error {
         /// The server's response.
         result: Box<LdapResult>,
     },
+    /// The server refused this password recently.
+    #[error(
+        "cannot sign in to the LDAP server as `{0}`: {WRONG_PASSWORD}. To avoid a lockout, the same password is tried \
+         only once an hour"
+    )]
+    WrongPassword(String),
     /// The server ended a search with an error.
     #[error("cannot list `{base}`: {} ({})", search_reason(.result), detail(.result))]
     Search {
@@ -51,7 +60,7 @@ pub enum Error {
         result: Box<LdapResult>,
     },
     /// The connection closed or timed out.
-    #[error("the LDAP listing broke off: {0}; check the server and the network")]
+    #[error("the LDAP listing broke off: {0}; check the server and the network, or raise `timeout_s`")]
     Interrupted(Box<LdapError>),
     /// Part of the tree is on another server.
     #[error("part of `{0}` is a referral to another server; narrow `base`, or set `ignore_referrals = true`")]
@@ -89,6 +98,10 @@ impl From<LdapError> for Error {
     }
 }
 
+pub(super) fn is_wrong_password(result: &LdapResult) -> bool {
+    bind_reason(result) == WRONG_PASSWORD
+}
+
 fn bind_reason(result: &LdapResult) -> &'static str {
     let windows_code = result.text.split(", ").find_map(|part| part.strip_prefix("data "));
     match (windows_code, password_policy_error(result)) {
@@ -99,9 +112,7 @@ fn bind_reason(result: &LdapResult) -> &'static str {
         (Some("533"), _) => "the account is disabled; enable it",
         (Some("701"), _) => "the account has expired; extend it",
         (Some("530" | "531"), _) => "the account is restricted to other hours or machines; lift the restriction",
-        _ if matches!(result.rc, 34 | 49) => {
-            "wrong name or password; check `bind_dn` and `password_file`, where spaces count"
-        }
+        _ if matches!(result.rc, 34 | 49) => WRONG_PASSWORD,
         _ => "the server refused; see its log",
     }
 }

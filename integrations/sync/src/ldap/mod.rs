@@ -7,6 +7,7 @@ mod connection;
 mod dn;
 mod entry;
 mod error;
+mod lockout;
 mod members;
 mod schema;
 mod settings;

@@ -12,6 +12,8 @@ use crate::listing::User;
 
 /// `LDAP_CAP_ACTIVE_DIRECTORY_OID`, which Samba announces too.
 const ACTIVE_DIRECTORY_CAPABILITY: &str = "1.2.840.113556.1.4.800";
+/// 389 Directory Server gives `entryUUID` only to some entries, or to none.
+const ID_OF_389: &str = "nsuniqueid";
 
 /// The filters and attributes of one kind of server.
 struct Dialect {
@@ -140,7 +142,7 @@ impl<'a> Schema<'a> {
 
     /// Reduces a query to the ID and the names by which a group can refer to an entry.
     pub fn names_only(&self, mut query: Query) -> Query {
-        query.attributes.retain(|name| name.eq_ignore_ascii_case(self.id) || name == "uid");
+        query.attributes.retain(|name| name.eq_ignore_ascii_case(self.id) || name == ID_OF_389 || name == "uid");
         query
     }
 
@@ -169,10 +171,12 @@ impl<'a> Schema<'a> {
     }
 
     pub fn id(&self, entry: &Entry) -> Option<String> {
+        let is_default = self.id.eq_ignore_ascii_case(STANDARD_LDAP.id);
+        let id = if is_default && entry.text(self.id).is_none() { ID_OF_389 } else { self.id };
         if self.settings.base64_ids {
-            return entry.values(self.id).find(|value| !value.is_empty()).map(|value| STANDARD.encode(value));
+            return entry.values(id).find(|value| !value.is_empty()).map(|value| STANDARD.encode(value));
         }
-        id_text(entry, self.id)
+        id_text(entry, id)
     }
 
     /// Fails instead of skipping the group, whose members might then escape a deny rule.
@@ -195,6 +199,7 @@ impl<'a> Schema<'a> {
     fn query(&self, base: &str, class: &str, filter: &str, attributes: &[&str]) -> Query {
         let mut attributes: Vec<String> = attributes.iter().map(|name| name.to_ascii_lowercase()).collect();
         attributes.push(self.id.to_ascii_lowercase());
+        attributes.extend((!self.is_active_directory).then(|| ID_OF_389.to_owned()));
         attributes.retain(|name| !name.is_empty());
         attributes.sort_unstable();
         attributes.dedup();

@@ -2,19 +2,23 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use serde::Deserialize;
 
+use super::lockout::WrongPassword;
 use super::{Error, dn};
 use crate::attributes::PATHS;
 
+const TIMEOUT_S_DEFAULT: u32 = 30;
+const TIMEOUT_S_MAX: u32 = 600;
 /// Keys of `[ldap.attributes]` that decide whom a policy covers.
 const IDENTITY_KEYS: [&str; 3] = ["id", "user_name", "group_name"];
 /// Parts of the names of attributes that hold passwords, their hashes or keys.
 const SECRET_NAMES: [&str; 6] = ["password", "pwd", "credential", "nthash", "principalkey", "krb5key"];
 
 /// Which server to read, and which of its users and groups.
-#[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
+#[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Settings {
     url: Urls,
@@ -34,6 +38,9 @@ pub struct Settings {
     pub(super) base64_ids: bool,
     #[serde(default)]
     pub(super) attributes: BTreeMap<String, String>,
+    timeout_s: Option<u32>,
+    #[serde(skip)]
+    pub(super) wrong_password: WrongPassword,
 }
 
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
@@ -51,6 +58,8 @@ impl Settings {
         require(!self.urls().is_empty(), "url", "must name a server")?;
         self.urls().iter().try_for_each(|url| check_url(url))?;
         require(!self.bind_dn.trim().is_empty(), "bind_dn", "must name the service account")?;
+        let is_timeout = self.timeout_s.is_none_or(|seconds| (1..=TIMEOUT_S_MAX).contains(&seconds));
+        require(is_timeout, "timeout_s", "must be between 1 and 600")?;
         require(self.base.contains('='), "base", "must be a distinguished name, such as `dc=example,dc=com`")?;
         for (key, name) in [("user_base", self.user_base()), ("group_base", self.group_base())] {
             require(dn::is_within(name, &self.base), key, "must be a full distinguished name that ends with `base`")?;
@@ -73,6 +82,11 @@ impl Settings {
         parts.extend([self.ignore_referrals, self.base64_ids].map(|flag| flag.to_string()));
         parts.extend(IDENTITY_KEYS.map(|key| self.attribute(key, "").to_ascii_lowercase()));
         parts.join("\n")
+    }
+
+    /// The longest wait for one message.
+    pub(super) fn timeout(&self) -> Duration {
+        Duration::from_secs(self.timeout_s.unwrap_or(TIMEOUT_S_DEFAULT).into())
     }
 
     pub(super) fn urls(&self) -> &[String] {

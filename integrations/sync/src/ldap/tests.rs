@@ -229,3 +229,12 @@ fn the_scope_covers_the_selection_but_not_the_connection() {
         assert_ne!(scope(SETTINGS), scope(&format!("{SETTINGS}{line}")), "{line}");
     }
 }
+
+#[test]
+fn an_entry_of_389_directory_server_without_a_uuid_has_its_unique_id() {
+    let settings = settings(SETTINGS).unwrap();
+    let schema = Schema::new(&settings, &Entry::default(), NOW_S);
+    assert!(schema.users().attributes.contains(&"nsuniqueid".to_owned()));
+    let [old, new] = [&["nsUniqueId: a"][..], &["nsUniqueId: b", "entryUUID: c"]].map(|lines| entry("cn=x", lines));
+    assert_eq!([schema.id(&old), schema.group_id(&old).ok(), schema.id(&new)].map(Option::unwrap), ["a", "a", "c"]);
+}

@@ -5,6 +5,7 @@
 mod download;
 mod notice;
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,6 +72,13 @@ impl Updates {
             reason: progress.reason,
             ..idle
         }
+    }
+}
+
+impl Links {
+    /// Notes the destinations that this end reaches, and that an update must not lose.
+    pub fn set_reached(&self, targets: BTreeSet<String>) {
+        self.end.updates.updater.set_reached(targets);
     }
 }
 

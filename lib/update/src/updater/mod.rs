@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::download::{PARTIAL, open, read_small};
 use crate::installation::Installation;
-use crate::status::{REQUEST, RUNNING, Running};
+use crate::status::{REACHED, REQUEST, RUNNING, Reached, Running};
 use crate::{Error, Manifest, Offer, Progress, Role, Source, Stage, Status, Unsupported, Version, os};
 
 const ROUNDS: usize = 5;
@@ -30,6 +31,7 @@ pub struct Updater {
     service: Option<Service>,
     offer: watch::Sender<Option<Offer>>,
     connected: watch::Sender<bool>,
+    reached: watch::Sender<BTreeSet<String>>,
     status: watch::Sender<Status>,
 }
 
@@ -48,6 +50,7 @@ impl Updater {
             service: service.ok(),
             offer: watch::Sender::new(None),
             connected: watch::Sender::new(false),
+            reached: watch::Sender::default(),
             status: watch::Sender::new(status),
         }
     }
@@ -62,6 +65,11 @@ impl Updater {
         set(&self.connected, connected);
     }
 
+    /// Tells the installer which destinations this service reaches, so that a new version has to reach them too.
+    pub fn set_reached(&self, targets: BTreeSet<String>) {
+        set(&self.reached, targets);
+    }
+
     /// What to report to the brokers.
     pub fn status(&self) -> watch::Receiver<Status> {
         self.status.subscribe()
@@ -71,7 +79,11 @@ impl Updater {
     pub async fn run(&self, source: impl Source) {
         let Some(service) = &self.service else { return std::future::pending().await };
         service.remove_downloads(|name| name.ends_with(PARTIAL));
-        tokio::join!(self.report_readiness(service), self.follow_offers(service, &source));
+        tokio::join!(
+            self.report_readiness(service),
+            self.report_reached(service),
+            self.follow_offers(service, &source)
+        );
     }
 
     async fn report_readiness(&self, service: &Service) {
@@ -81,6 +93,21 @@ impl Updater {
             let running = Running { version: Version::current(), pid: std::process::id(), connected };
             if let Err(error) = service.write_json(RUNNING, &running) {
                 tracing::debug!(%error, "cannot report readiness to the installer; retrying");
+                sleep(IDLE_POLL).await;
+            } else if changes.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn report_reached(&self, service: &Service) {
+        let mut changes = self.reached.subscribe();
+        // The file of an earlier process is ignored, so none is needed until something is reached.
+        let _ = changes.wait_for(|targets| !targets.is_empty()).await;
+        loop {
+            let reached = Reached { pid: std::process::id(), targets: changes.borrow_and_update().clone() };
+            if let Err(error) = service.write_json(REACHED, &reached) {
+                tracing::debug!(%error, "cannot report applications to the installer; retrying");
                 sleep(IDLE_POLL).await;
             } else if changes.changed().await.is_err() {
                 return;
@@ -105,7 +132,7 @@ impl Updater {
                 stopped = self.attempt(service, source, &offer).await.err().map(|error| {
                     tracing::warn!(version = %offer.version, %error, "update not installed");
                     service.remove_downloads(|_| true);
-                    Progress::stopped(&offer, &error)
+                    Progress::stopped(&offer, &error, service.role == Role::Client)
                 });
             } else {
                 // The settings and the installer's results change without notice.
@@ -243,7 +270,7 @@ impl Service {
 
     fn remove_downloads(&self, is_selected: impl Fn(&str) -> bool) {
         for entry in fs::read_dir(&self.inbox).into_iter().flatten().flatten() {
-            if entry.file_name().to_str().is_some_and(|name| name != RUNNING && is_selected(name)) {
+            if entry.file_name().to_str().is_some_and(|name| ![RUNNING, REACHED].contains(&name) && is_selected(name)) {
                 // The installer may have removed it first.
                 let _ = fs::remove_file(entry.path());
             }

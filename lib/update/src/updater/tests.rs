@@ -88,7 +88,7 @@ async fn a_verified_download_is_requested_once_and_its_result_reported() {
     let steps = async {
         fixture.reaches(Stage::Installing).await;
         assert!(fixture.files().iter().any(|name| name == REQUEST));
-        let results = Results { latest: Progress::stopped(&offer(), &Error::Held), earlier: Vec::new() };
+        let results = Results { latest: Progress::stopped(&offer(), &Error::Held, false), earlier: Vec::new() };
         put(&fixture.root.path().join(RESULTS[1]), serde_json::to_vec(&results).unwrap());
         assert_eq!(fixture.reaches(Stage::Failed).await, Error::Held.to_string());
     };

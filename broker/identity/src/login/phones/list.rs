@@ -46,7 +46,7 @@ impl Phones {
                 PhoneStatus::SignedIn => "Signed in",
                 PhoneStatus::SignedOut => "Signed out",
                 PhoneStatus::NeedsConfiguration => "Needs a new configuration: remove it, and add it again.",
-                PhoneStatus::Refused => "No access: ask your administrator.",
+                PhoneStatus::Excluded | PhoneStatus::Refused => "No access: ask your administrator.",
             },
             missing_networks: state.phone_missing_networks(&context.decider.indexes(state).policies, &device),
             new_endpoint: device.phone.as_ref().and_then(|phone| {

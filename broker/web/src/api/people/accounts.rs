@@ -7,7 +7,9 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use selvedge_api::change::ChangedInfo;
 use selvedge_api::invitations::{Invitee, is_list};
-use selvedge_api::people::{Invited, NewUser, Regrouped, UserGroups, UserOwner, UserRename, UserReset, WhichLocalUser};
+use selvedge_api::people::{
+    Invited, NewUser, Regrouped, UserGroups, UserMerge, UserOwner, UserRename, UserReset, WhichLocalUser,
+};
 use selvedge_broker_context::Problem;
 use selvedge_broker_context::auth::Caller;
 use selvedge_broker_context::bearer::{new_secret, sha256};
@@ -183,6 +185,30 @@ pub(crate) async fn set_owner(
     })
 }
 
+/// Gives a local user's groups and end dates to a directory's user, and deletes the local user.
+#[utoipa::path(post, operation_id = "merge_user", path = "/api/v1/users/merge", tag = "identity", request_body = UserMerge,
+    responses((status = 200, body = ChangedInfo), (status = 404, body = Problem), (status = 409, body = Problem)))]
+pub(crate) async fn merge(
+    State(context): State<Arc<Context>>,
+    caller: Caller,
+    wanted: Wanted,
+    Input(UserMerge { user, into }): Input<UserMerge>,
+) -> Result<Response, Problem> {
+    let state = context.newest().await?;
+    let local = state.by_id::<User>(local_user_id(&state, &user)?).filter(|it| state.is_local_user(it));
+    let local = local.ok_or_else(|| Problem::not_found(format!("local user `{user}` not found")))?;
+    let into = match (into, &state.twins_of(&local)[..]) {
+        (Some(name), _) => user_id(&state, &name)?,
+        (None, [twin]) => twin.id(),
+        (None, twins) => {
+            let count = if twins.is_empty() { "no directory has" } else { "several directories have" };
+            return Err(Problem::conflict(format!("{count} the user `{user}`: add `--into DIRECTORY/NAME`")));
+        }
+    };
+    let (user, changed) = change(&context, &caller, &wanted, &user, UserChange::Merge(into)).await?;
+    Ok(changed.answer(StatusCode::OK, super::made::changed_maker(&context, &caller, user, changed.info(&context))))
+}
+
 /// Unlocks a local user's account.
 #[utoipa::path(post, operation_id = "unlock_user", path = "/api/v1/users/unlock", tag = "identity", request_body = WhichLocalUser,
     responses((status = 200, body = ChangedInfo), (status = 404, body = Problem)))]
@@ -239,6 +265,7 @@ async fn change(
         UserChange::Reset(_) => "user.reset",
         UserChange::Groups(_) => "user.groups",
         UserChange::Rename(_) => "user.rename",
+        UserChange::Merge(_) => "user.merge",
         UserChange::Owner(true) => "user.make_owner",
         UserChange::Owner(false) => "user.remove_owner",
         UserChange::Unlock(()) => "user.unlock",

@@ -253,7 +253,10 @@ fn lead_roles(delegations: &[Delegation], lead: Id) -> Vec<String> {
 }
 
 fn is_match(state: &selvedge_domain::State, filter: &UserFilter, user: &User) -> bool {
-    [&user.user_name, &user.display_name].iter().any(|name| contains(name, &filter.find))
+    let is_found = |text: &String| contains(text, &filter.find);
+    // Searching the text first spares parsing most users' attributes.
+    let has_address = || is_found(&user.attributes) && user.email().as_ref().is_some_and(is_found);
+    ([&user.user_name, &user.display_name].into_iter().any(is_found) || has_address())
         && (!filter.pending || state.is_pending(user))
         && filter.status.is_none_or(|status| user_traits::status(state, user) == status)
         && filter.role.as_deref().is_none_or(|role| user_traits::has_role(state, user, role))

@@ -48,12 +48,14 @@ pub async fn of(ask: &Ask, filter: UserFilter) -> Result<UserExport, Problem> {
             // Sign-ins with a one-time code are not in the totals.
             let last_activity_ms = recorded.chain(state.logins_of(user.id()).into_iter().map(|it| it.login_ms)).max();
             let created_ms = user.created_ms;
+            let address = selvedge_broker_jobs::notify::address_of(&user).map(|address| address.to_string());
             let view = people::view(&state, user);
             ExportedUser {
                 status: view.status().to_owned(),
                 id: view.id,
                 user_name: view.user_name,
                 display_name: view.display_name,
+                address,
                 directory: view.directory,
                 groups: view.groups,
                 expires_ms: view.expires_ms,

@@ -65,6 +65,7 @@ pub(crate) fn keep_version_5(state: &State, object: &mut Object) -> Option<()> {
             let old = state.rows::<Organisation>().next()?.spec;
             it.approve_devices = old.approve_devices;
             it.password_recovery = old.password_recovery;
+            it.login_life_s = old.login_life_s;
         }
         _ => {}
     }

@@ -36,7 +36,7 @@ pub struct Set {
     /// Connector group that reaches it; may be repeated
     #[arg(long, aliases = ["connector", "connector-group"], group = "what", value_name = "GROUP")]
     connectors: Vec<String>,
-    /// Let browsers open it under this public host name, through a portal
+    /// Add a public host name under which browsers open it through a portal; it keeps any others
     #[arg(long, group = "what", value_name = "NAME")]
     web: Option<String>,
     /// With `--web`: the portal group (default: the only one, or the built-in portal)

@@ -143,3 +143,19 @@ fn one_user_cannot_flood_the_queue() {
     }
     assert_eq!(replica.refused(Actor::BROKER, enrolment(&replica, ann, 99)), RejectedCode::Forbidden);
 }
+
+#[test]
+fn the_organisation_sets_how_long_local_sign_ins_last_and_shortens_those_that_exist() {
+    let mut replica = Replica::new();
+    let ann = member(&mut replica, "ann", &[], true);
+    let lives_ms = |replica: &Replica| {
+        Vec::from_iter(replica.state.logins_of(ann.id).iter().map(|login| login.expires_ms - login.login_ms))
+    };
+    set(&mut replica, "login_life_s: 7200");
+    log_in(&mut replica, ann);
+    assert_eq!(lives_ms(&replica), [2 * HOUR_MS]);
+    set(&mut replica, "login_life_s: 3600");
+    assert_eq!(lives_ms(&replica), [HOUR_MS]);
+    let too_short = apply(objects("{kind: Organisation, name: acme, login_life_s: 10}"));
+    assert_eq!(replica.refused(replica.owner(), too_short), RejectedCode::Invalid);
+}

@@ -13,11 +13,13 @@ use rustix::time::{ClockId, clock_gettime};
 use serde::de::DeserializeOwned;
 
 use super::files;
-use crate::status::{REQUEST, RUNNING, Running};
+use crate::status::{REACHED, REQUEST, RUNNING, Reached, Running};
 use crate::{Error, Offer};
 
 const FLAGS: OFlags = OFlags::NOFOLLOW.union(OFlags::NONBLOCK).union(OFlags::NOCTTY).union(OFlags::CLOEXEC);
 const JSON_BYTES_MAX: u64 = 4_096;
+/// Fits the most destinations that a connector checks.
+const REACHED_BYTES_MAX: u64 = 4 << 20;
 const ENTRIES_MAX: usize = 100;
 
 pub(super) struct Inbox {
@@ -36,7 +38,7 @@ impl Inbox {
             }
             inbox => inbox.map_err(Error::io("open", path))?,
         };
-        let offer = match inbox.read_json::<Offer>(REQUEST) {
+        let offer = match inbox.read_json::<Offer>(REQUEST, JSON_BYTES_MAX) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             offer => offer,
         };
@@ -54,7 +56,11 @@ impl Inbox {
     }
 
     pub(super) fn running(path: &Path) -> Option<Running> {
-        Self::open(path).ok()?.read_json(RUNNING).ok()
+        Self::open(path).ok()?.read_json(RUNNING, JSON_BYTES_MAX).ok()
+    }
+
+    pub(super) fn reached(path: &Path) -> Option<Reached> {
+        Self::open(path).ok()?.read_json(REACHED, REACHED_BYTES_MAX).ok()
     }
 
     /// Makes a copy that only root can read. A longer file is cut at one byte too many, and so fails verification.
@@ -76,8 +82,8 @@ impl Inbox {
         Ok(Self { path: path.to_owned(), dir: rustix::fs::open(path, FLAGS | OFlags::DIRECTORY, Mode::empty())? })
     }
 
-    fn read_json<T: DeserializeOwned>(&self, name: &str) -> io::Result<T> {
-        let json = io::read_to_string(self.file(name, JSON_BYTES_MAX)?)?;
+    fn read_json<T: DeserializeOwned>(&self, name: &str, bytes_max: u64) -> io::Result<T> {
+        let json = io::read_to_string(self.file(name, bytes_max)?)?;
         serde_json::from_str(&json).map_err(|_| ErrorKind::InvalidData.into())
     }
 

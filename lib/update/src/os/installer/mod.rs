@@ -98,7 +98,7 @@ impl Installer<'_> {
         let error = Error::NeedsRepair(Box::new(cause));
         self.system.log(&error.to_string());
         if let Some(open) = self.installation.results().into_iter().find(|it| it.stage == Stage::Installing) {
-            self.record(Progress::stopped(&Offer { version: open.version, attempt: open.attempt }, &error))?;
+            self.record(Progress::stopped(&Offer { version: open.version, attempt: open.attempt }, &error, false))?;
         }
         files::remove(&self.work())
     }
@@ -190,11 +190,7 @@ impl Installer<'_> {
         });
         self.record(match &outcome {
             Ok(()) => Progress::at(offer, Stage::Updated),
-            // Users switch their laptops off at any time.
-            Err(error @ Error::Interrupted) if journal.is_client => {
-                Progress { stage: Stage::Postponed, ..Progress::stopped(offer, error) }
-            }
-            Err(error) => Progress::stopped(offer, error),
+            Err(error) => Progress::stopped(offer, error, journal.is_client),
         })?;
         self.clean_up()
     }

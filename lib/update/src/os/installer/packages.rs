@@ -89,16 +89,23 @@ pub(super) fn install(installation: &Installation, package: &Path, unpacked: &Pa
     }
 }
 
-/// dpkg notices a missing dependency only after it has replaced the files.
+/// dpkg notices a missing dependency only after it has replaced the files. apt would refuse while any package is broken.
 fn check_dependencies(package: &Path) -> Result<(), Error> {
-    // apt recognises a file by its extension.
-    let deb = package.with_extension("deb");
-    files::link(package, &deb)?;
-    let plan = run(Command::new("apt-get")
-        .args(["--simulate", "--no-install-recommends", "--no-remove", "install"])
-        .arg(deb))?;
-    let mut names = plan.lines().filter_map(|line| line.strip_prefix("Inst ")?.split(' ').next());
-    names.find(|name| *name != "selvedge").map_or(Ok(()), |name| Err(Error::Dependency(name.to_owned())))
+    let depends = run(Command::new("dpkg-deb").arg("--field").arg(package).arg("Depends"))?;
+    let mut all = depends.split(',').map(str::trim).filter(|it| !it.is_empty());
+    let missing = all.find(|dependency| !dependency.split('|').any(is_installed));
+    missing.map_or(Ok(()), |dependency| Err(Error::Dependency(dependency.to_owned())))
+}
+
+/// Checks a dependency such as `libc6 (>= 2.28)`.
+fn is_installed(dependency: &str) -> bool {
+    let mut words = dependency.split([' ', '(', ')']).filter(|word| !word.is_empty());
+    let format = "--showformat=${db:Status-Status} ${Version}\\n";
+    let listed = run(Command::new("dpkg-query").args(["--show", format]).args(words.next())).unwrap_or_default();
+    let condition = Vec::from_iter(words);
+    listed.lines().filter_map(|line| line.strip_prefix("installed ")).any(|version| {
+        condition.is_empty() || run(Command::new("dpkg").args(["--compare-versions", version]).args(&condition)).is_ok()
+    })
 }
 
 fn lock_file(path: &str) -> Result<File, Error> {
@@ -134,6 +141,15 @@ fn copy_tree(from: &Path, to: &Path) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_dependency_needs_an_installed_package_of_its_version() {
+        if !Path::new("/var/lib/dpkg/status").exists() {
+            return;
+        }
+        assert!(is_installed("dpkg") && is_installed(" dpkg (>= 1.0)"));
+        assert!(!is_installed("dpkg (>= 1:1)") && !is_installed("selvedge-no-such-package"));
+    }
 
     #[test]
     fn only_a_version_lock_on_this_package_holds_it() {

@@ -1,5 +1,6 @@
 //! Decides whether restarted services work as well as they did before.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
@@ -21,6 +22,9 @@ pub(super) struct Service {
     must_connect: bool,
     /// Whether it passed its own readiness checks, such as a gateway's of the firewall.
     was_ready: bool,
+    /// The destinations that a connector reached.
+    #[serde(default)]
+    reached: BTreeSet<String>,
 }
 
 impl Installer<'_> {
@@ -36,7 +40,8 @@ impl Installer<'_> {
             let pid = self.system.main_pid(&unit)?;
             let is_connected = self.running(&unit).is_some_and(|it| Some(it.pid) == pid && it.connected);
             let was_ready = self.system.status_text(&unit)? == READY;
-            services.push(Service { must_connect: is_connected || unit == requester.unit(), was_ready, unit });
+            let must_connect = is_connected || unit == requester.unit();
+            services.push(Service { must_connect, was_ready, reached: self.reached(&unit, pid), unit });
         }
         Ok(services)
     }
@@ -91,11 +96,24 @@ impl Installer<'_> {
         if service.must_connect && !self.running(&service.unit).is_some_and(is_connected) {
             return Ok(Some("not connected to the cluster".to_owned()));
         }
+        let lost = service.reached.difference(&self.reached(&service.unit, pid)).count();
+        if lost > 0 {
+            return Ok(Some(format!(
+                "cannot reach {lost} of the {} destinations that it reached",
+                service.reached.len()
+            )));
+        }
         if !service.was_ready {
             return Ok(None);
         }
         let status = self.system.status_text(&service.unit)?;
         Ok((status != READY).then_some(status))
+    }
+
+    fn reached(&self, unit: &str, pid: Option<u32>) -> BTreeSet<String> {
+        let role = ROLES.into_iter().find(|role| role.unit() == unit);
+        let reached = role.and_then(|role| Inbox::reached(&self.installation.inbox(role)));
+        reached.filter(|it| Some(it.pid) == pid).map(|it| it.targets).unwrap_or_default()
     }
 
     /// What a service last wrote about itself.

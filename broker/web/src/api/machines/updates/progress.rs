@@ -57,6 +57,7 @@ impl Rollouts<'_> {
                     _ => RolloutState::Blocked,
                 }
             }
+            Wait::WindowsApart { .. } => RolloutState::Blocked,
             Wait::SharedHost { group, .. } => {
                 let other = self.assessments.iter().find(|it| it.plan.group.name(self.state) == *group);
                 other.map_or(RolloutState::Waiting, |other| classify_shared_host(plan, other))

@@ -4,9 +4,43 @@ use selvedge_domain::end_date;
 
 use super::list::Error;
 
+const DAY_MS: u64 = 24 * 3_600_000;
+/// Active Directory's `accountExpires` counts intervals of 100 ns since 1601.
+const WINDOWS_TICKS_PER_MS: u64 = 10_000;
+const WINDOWS_EPOCH_MS: u64 = 11_644_473_600_000;
+const WINDOWS_NEVER: [&str; 2] = ["0", "9223372036854775807"];
+
+/// Reads the time at which an account expires. A local time counts as the start of its day.
+pub(super) fn parse_expiry(cell: &str) -> Result<Option<u64>, Error> {
+    if WINDOWS_NEVER.contains(&cell) {
+        return Ok(None);
+    }
+    if let Some(ms) = cell.parse::<u64>().ok().and_then(|it| (it / WINDOWS_TICKS_PER_MS).checked_sub(WINDOWS_EPOCH_MS))
+    {
+        return Ok(Some(ms));
+    }
+    Ok(Some(parse(day_of(cell))?.saturating_sub(DAY_MS)))
+}
+
+/// Returns true if an account has expired, whether the day or the month comes first.
+pub(super) fn has_begun(cell: &str, now_ms: u64) -> bool {
+    let is_past = |text: &str| parse_expiry(text).is_ok_and(|at_ms| at_ms.is_some_and(|at_ms| at_ms <= now_ms));
+    match day_of(cell).split(['/', '-']).collect::<Vec<_>>()[..] {
+        _ if is_past(cell) => true,
+        [first, second, year] => {
+            is_past(&format!("{year}-{first}-{second}")) && is_past(&format!("{year}-{second}-{first}"))
+        }
+        _ => false,
+    }
+}
+
+fn day_of(cell: &str) -> &str {
+    cell.split([' ', 'T']).next().unwrap_or(cell)
+}
+
 pub(super) fn parse(cell: &str) -> Result<u64, Error> {
     // Spreadsheets add midnight to a plain day.
-    let midnights = [" 00:00:00", "T00:00:00", " 0:00:00", " 00:00", " 0:00"];
+    let midnights = [" 00:00:00", "T00:00:00", " 0:00:00", " 00:00", " 0:00", " 12:00:00 AM"];
     let text = midnights.into_iter().find_map(|time| cell.strip_suffix(time)).unwrap_or(cell);
     let numbers: Option<Vec<u16>> = text.split(['-', '/', '.']).map(|part| part.parse().ok()).collect();
     let (year, month, day) = match numbers.as_deref() {

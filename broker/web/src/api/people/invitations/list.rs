@@ -1,5 +1,7 @@
 //! Reads users from pasted addresses, or from a table as spreadsheets save or copy it.
 
+use selvedge_api::import_columns::{ColumnMeaning as Column, ImportColumn};
+use selvedge_api::invitations::UserImport;
 use selvedge_broker_audit::clipped;
 use selvedge_broker_context::spelling::composed;
 use selvedge_domain::end_date;
@@ -8,10 +10,11 @@ use selvedge_domain::name::is_invisible;
 use selvedge_domain::words::some_of;
 use selvedge_proto::text_file::with_unix_lines;
 
-use super::status;
+use super::{columns, date, status};
 
 /// Lines that are searched for the header row: a title may precede it.
 const TITLE_LINES_MAX: usize = 20;
+const COLUMNS_MAX: usize = 1_000;
 const CHARS_MAX: usize = NAME_CHARS_MAX * 2;
 
 #[derive(Default)]
@@ -20,6 +23,7 @@ pub(super) struct List {
     pub rows: Vec<(usize, Result<Person, Error>)>,
     /// What was ignored.
     pub notes: Vec<String>,
+    pub columns: Vec<ImportColumn>,
 }
 
 #[derive(Clone)]
@@ -40,6 +44,12 @@ pub(super) enum Error {
     TooManyUsers,
     #[error("a user can join at most {} groups at once", GROUP_CHANGES_MAX)]
     TooManyGroups,
+    #[error("a table can have at most {} columns", COLUMNS_MAX)]
+    TooManyColumns,
+    #[error("the table has no column `{0}`")]
+    NoColumn(String),
+    #[error("one column must be read as `email` or `user_name`")]
+    NoUserColumn,
     #[error("the email address or user name is missing")]
     NoName,
     #[error("`{0}` is not an email address")]
@@ -65,35 +75,28 @@ pub(super) enum Error {
     AmbiguousDate(String),
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Column {
-    Email,
-    UserName,
-    Name,
-    FirstName,
-    Status,
-    Disabled,
-    LastName,
-    EndDate,
-    Groups,
-}
-
 struct Header {
     /// Counted from 1.
     line: usize,
     separator: u8,
     titles: csv::StringRecord,
-    /// None for those that are ignored.
-    columns: Vec<Option<Column>>,
+    columns: Vec<Column>,
 }
 
-/// Reads a list whose users all join `groups`.
-pub(super) fn read(text: &str, groups: &[String]) -> Result<List, Error> {
-    let text = with_unix_lines(composed(text).replace('\u{feff}', ""));
-    let common = add_groups(Vec::new(), &composed(&groups.join(",")))?;
-    let header = (1..=TITLE_LINES_MAX).zip(text.lines()).find_map(|(line, text)| Header::new(line, text));
+pub(super) fn read(request: &UserImport, now_ms: u64) -> Result<List, Error> {
+    let text = with_unix_lines(composed(&request.list).replace('\u{feff}', ""));
+    let common = add_groups(Vec::new(), &composed(&request.groups.join(",")))?;
+    let chosen = &request.columns;
+    if chosen.len() > COLUMNS_MAX {
+        return Err(Error::TooManyColumns);
+    }
+    let header = (1..=TITLE_LINES_MAX).zip(text.lines()).find_map(|(line, text)| Header::new(line, text, chosen));
+    let titles = || header.iter().flat_map(|header| &header.titles);
+    if let Some(unknown) = chosen.iter().find(|it| !titles().any(|title| columns::is_same(title, &it.title))) {
+        return Err(if header.is_some() { Error::NoColumn(clipped(&unknown.title)) } else { Error::NoUserColumn });
+    }
     let list = match header {
-        Some(header) => header.table(&text, &common)?,
+        Some(header) => header.table(&text, &common, now_ms)?,
         None => pasted(&text, &common)?,
     };
     if list.rows.is_empty() { Err(Error::Empty) } else { Ok(list) }
@@ -106,46 +109,23 @@ impl List {
     }
 }
 
-impl Column {
-    fn titled(title: &str) -> Option<Self> {
-        // Google Workspace has titles such as `First Name [Required]`.
-        let title = title.split('[').next()?.replace(|c: char| !c.is_alphabetic(), "").to_lowercase();
-        Some(match title.as_str() {
-            "email" | "mail" | "emailaddress" | "emailadresse" | "primaryemail" | "workemail" => Self::Email,
-            "username" | "user" | "login" | "userprincipalname" => Self::UserName,
-            "name" | "fullname" | "displayname" => Self::Name,
-            "firstname" | "givenname" => Self::FirstName,
-            "lastname" | "surname" | "familyname" => Self::LastName,
-            "status" | "accountstatus" | "userstatus" | "employmentstatus" => Self::Status,
-            "active" | "isactive" | "enabled" | "accountenabled" => Self::Status,
-            "disabled" | "inactive" | "suspended" | "blocked" | "blockcredential" | "archived" => Self::Disabled,
-            "group" | "groups" => Self::Groups,
-            "enddate" | "expires" | "expiry" | "expirydate" | "expirationdate" | "validuntil" => Self::EndDate,
-            _ => return None,
-        })
-    }
-}
-
 impl Header {
-    fn new(line: usize, text: &str) -> Option<Self> {
+    fn new(line: usize, text: &str, chosen: &[ImportColumn]) -> Option<Self> {
         let split = |separator: u8| Some((separator, reader(text, separator).into_records().next()?.ok()?));
         let (separator, titles) = b"|\t;,".iter().copied().filter_map(split).max_by_key(|(_, titles)| titles.len())?;
-        let found: Vec<_> = titles.iter().map(Column::titled).collect();
-        let key = [Column::Email, Column::UserName].into_iter().find(|key| found.contains(&Some(*key)))?;
-        let mut taken = if key == Column::Email { vec![Column::UserName] } else { Vec::new() };
-        let first_of_its_kind = |column: Option<Column>| {
-            let column = column.filter(|column| !taken.contains(column))?;
-            taken.extend((!matches!(column, Column::Groups | Column::Status | Column::Disabled)).then_some(column));
-            Some(column)
-        };
-        let columns = found.into_iter().map(first_of_its_kind).collect();
-        (!text.contains('@')).then_some(Self { line, separator, titles, columns })
+        if text.contains('@') || titles.len() > COLUMNS_MAX {
+            return None;
+        }
+        let columns = columns::meanings(&Vec::from_iter(&titles), chosen)?;
+        Some(Self { line, separator, titles, columns })
     }
 
-    fn table(&self, text: &str, common: &[String]) -> Result<List, Error> {
-        let mut list = List::default();
-        let ignored =
-            self.titles.iter().zip(&self.columns).filter(|(title, column)| column.is_none() && !title.is_empty());
+    fn table(&self, text: &str, common: &[String], now_ms: u64) -> Result<List, Error> {
+        let titled = self.titles.iter().zip(&self.columns).filter(|(title, _)| !title.is_empty());
+        let columns =
+            titled.clone().map(|(title, meaning)| ImportColumn { title: title.to_owned(), meaning: *meaning });
+        let mut list = List { columns: columns.collect(), ..List::default() };
+        let ignored = titled.filter(|(_, column)| **column == Column::Ignored);
         let ignored: Vec<String> = ignored.map(|(title, _)| format!("`{}`", clipped(title))).collect();
         list.notes.extend((!ignored.is_empty()).then(|| format!("ignored columns: {}", some_of(&ignored))));
         if text.lines().take(self.line).any(|line| line.contains('@')) {
@@ -163,43 +143,54 @@ impl Header {
             // The position of a record is that of the empty lines before it.
             let empty = body.bytes().skip(at).take_while(|byte| *byte == b'\n').count();
             let is_open = has_odd_quotes && record.iter().any(|cell| cell.contains('\n'));
-            list.push(self.line + line + empty, if is_open { Err(Error::Quote) } else { self.row(&record, common) })?;
+            list.push(
+                self.line + line + empty,
+                if is_open { Err(Error::Quote) } else { self.row(&record, common, now_ms) },
+            )?;
         }
         Ok(list)
     }
 
-    fn row(&self, record: &csv::StringRecord, common: &[String]) -> Result<Person, Error> {
+    fn row(&self, record: &csv::StringRecord, common: &[String], now_ms: u64) -> Result<Person, Error> {
         if record.iter().skip(self.columns.len()).any(|cell| !cell.is_empty()) {
             return Err(Error::TooWide(self.separator.into()));
         }
         let cell = |wanted: Column| {
-            let cells = record.iter().zip(&self.columns).filter(|(_, column)| **column == Some(wanted));
+            let cells = record.iter().zip(&self.columns).filter(|(_, column)| **column == wanted);
             cells.map(|(cell, _)| unquoted(cell)).collect::<Vec<_>>().join(",")
         };
+        let (email, user_name) = (cell(Column::Email), cell(Column::UserName));
+        let mut ends_ms = Vec::new();
         for ((value, title), column) in record.iter().map(unquoted).zip(&self.titles).zip(&self.columns) {
             let is_active = match column {
-                Some(Column::Status) => status::is_active(value),
-                Some(Column::Disabled) => status::is_no(value),
+                Column::Status => status::is_active(value),
+                Column::Disabled => status::is_no(value),
+                Column::AccountExpiry => !date::has_begun(value, now_ms),
                 _ => true,
             };
             if !is_active {
-                let user = clipped(&[cell(Column::Email), cell(Column::UserName)].concat());
+                let user = clipped(if email.is_empty() { &user_name } else { &email });
                 return Err(Error::Inactive { user, column: clipped(title), value: clipped(value) });
             }
+            match (column, value) {
+                (_, "" | selvedge_api::end_dates::NEVER) => {}
+                (Column::EndDate, _) => ends_ms.push(date::parse(value)),
+                (Column::AccountExpiry, _) => ends_ms.extend(date::parse_expiry(value).transpose()),
+                _ => {}
+            }
         }
+        let expires_ms = ends_ms.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter().min().unwrap_or(0);
         let mut name = cell(Column::Name);
         if name.is_empty() {
             name = format!("{} {}", cell(Column::FirstName), cell(Column::LastName));
         }
         let groups = add_groups(common.to_vec(), &cell(Column::Groups))?;
-        let expires_ms = match cell(Column::EndDate).as_str() {
-            "" | selvedge_api::end_dates::NEVER => 0,
-            date => super::date::parse(date)?,
-        };
-        let named = match cell(Column::Email) {
-            email if email.is_empty() => person(&cell(Column::UserName), &name, groups),
-            email if email.contains('@') => person(&email, &name, groups),
-            email => Err(Error::Address(clipped(&email))),
+        let named = match email.as_str() {
+            // Next to addresses, a short login name is no substitute for one.
+            "" if self.columns.contains(&Column::Email) && !user_name.contains('@') => Err(Error::NoName),
+            "" => person(&user_name, &name, groups),
+            email if email.contains('@') => person(email, &name, groups),
+            email => Err(Error::Address(clipped(email))),
         };
         Ok(Person { expires_ms, ..named? })
     }

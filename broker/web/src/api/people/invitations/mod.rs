@@ -3,6 +3,7 @@
 //! **Invariant:** a request is one log command, so it is never half applied.
 //! **Invariant:** each link is either queued for mail or returned.
 
+mod columns;
 mod date;
 mod list;
 pub(crate) mod mail;

@@ -40,9 +40,10 @@ pub(super) struct Planner {
 
 impl Planner {
     pub fn import(&self, request: &UserImport) -> Result<Plan, Problem> {
-        let list = list::read(&request.list, &request.groups).map_err(|error| Problem::invalid(error.to_string()))?;
+        let list = list::read(request, self.now_ms).map_err(|error| Problem::invalid(error.to_string()))?;
         let mut plan = Plan::default();
         plan.answer.notes = list.notes;
+        plan.answer.columns = list.columns;
         let mut seen: BTreeMap<String, (usize, Person)> = BTreeMap::new();
         let mut groups = BTreeSet::new();
         let mut provisioned = BTreeMap::new();
@@ -246,6 +247,7 @@ impl Planner {
         let mail_to = mail::recipient(&self.state, &user, &groups).filter(|_| !no_mail);
         let end_date = (user.expires_ms != 0).then(|| selvedge_domain::end_date::text(user.expires_ms));
         Invitee {
+            address: selvedge_broker_jobs::notify::address_of(&user).map(|address| address.to_string()),
             user_name: user.user_name,
             end_date,
             display_name: user.display_name,

@@ -1,7 +1,21 @@
+use selvedge_api::invitations::UserImport;
+
 use super::list;
 
+/// 2026-01-01 00:00 UTC.
+const NOW_MS: u64 = 1_767_225_600_000;
+
+fn import(text: &str, columns: &[&str]) -> Result<list::List, list::Error> {
+    let columns = columns.iter().map(|it| it.parse().unwrap()).collect();
+    list::read(&UserImport { list: text.to_owned(), columns, ..UserImport::default() }, NOW_MS)
+}
+
 fn read(text: &str) -> String {
-    let rows = list::read(text, &[]).unwrap().rows.into_iter().map(|(line, row)| match row {
+    describe(import(text, &[]).unwrap())
+}
+
+fn describe(list: list::List) -> String {
+    let rows = list.rows.into_iter().map(|(line, row)| match row {
         Ok(it) => format!("{}|{}|{}", it.user_name, it.display_name, it.groups.join("+")),
         Err(error) => format!("{line}: {error}"),
     });
@@ -35,5 +49,44 @@ fn a_bad_row_is_named_by_its_line() {
     ] {
         assert!(read(text).contains(expected), "{}", read(text));
     }
-    assert!(matches!(list::read(&"a@x.test ".repeat(10_001), &[]), Err(list::Error::TooManyUsers)));
+    assert!(matches!(import(&"a@x.test ".repeat(10_001), &[]), Err(list::Error::TooManyUsers)));
+}
+
+#[test]
+fn exports_of_entra_id_and_okta_name_the_right_users() {
+    assert_eq!(read("userPrincipalName,mail\nal@x.test,a@x.test\nb@x.test,"), "a@x.test|| b@x.test||");
+    assert_eq!(read("User,Login,Status\nAnn Lee,a@x.test,ACTIVE"), "a@x.test|Ann Lee|");
+    assert!(read("Login,Email\nann,").contains("is missing"));
+}
+
+#[test]
+fn blocked_and_expired_accounts_are_skipped() {
+    for (title, value) in [
+        ("Block sign in", "Yes"),
+        ("Block sign in (Yes/No) [accountEnabled] Required", "Yes"),
+        ("AccountExpirationDate", "3/4/2025 12:00:00 AM"),
+        ("AccountExpirationDate", "01.01.2026 00:00:00"),
+        ("accountExpires", "132000000000000000"),
+        ("employeeLeaveDateTime", "2025-06-30T22:00:00Z"),
+    ] {
+        assert!(read(&format!("Email,{title}\na@x.test,{value}")).contains("is not invited"), "{title}: {value}");
+    }
+    let rows = import("Email,AccountExpires\na@x.test,0\nb@x.test,\nc@x.test,1/31/2026 12:00:00 AM", &[]).unwrap().rows;
+    assert_eq!(
+        Vec::from_iter(rows.into_iter().map(|(_, row)| row.unwrap().expires_ms)),
+        [0, 0, NOW_MS + 30 * 86_400_000]
+    );
+}
+
+#[test]
+fn a_choice_of_columns_overrides_their_titles() {
+    let text = "Konto,Email,Abteilung,Status\nann,a@x.test,sales,aktiv";
+    let list = import(text, &["konto=user_name", "Abteilung=groups", "Status=ignored"]).unwrap();
+    assert_eq!(
+        Vec::from_iter(list.columns.iter().map(|it| it.meaning.as_str())),
+        ["user_name", "ignored", "groups", "ignored"]
+    );
+    assert_eq!(describe(list), "ann||sales");
+    assert!(matches!(import(text, &["Gesperrt=disabled"]), Err(list::Error::NoColumn(_))));
+    assert!(matches!(import(text, &["Email=ignored"]), Err(list::Error::NoUserColumn)));
 }

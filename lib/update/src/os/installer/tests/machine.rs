@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::installation::Installation;
 use crate::os::installer::system::System;
 use crate::os::installer::{Installer, files};
-use crate::status::{REQUEST, RUNNING, Running};
+use crate::status::{REACHED, REQUEST, RUNNING, Reached, Running};
 use crate::testing::{Signer, installation, put};
 use crate::{Error, Offer, Progress, Role, Version};
 
@@ -124,6 +124,9 @@ impl Machine {
         if !program.contains("hangs") {
             put(&self.inbox().join(RUNNING), serde_json::to_vec(&running).unwrap());
         }
+        let targets = ["db:5432", "wiki:443"].into_iter().skip(usize::from(program.contains("loses the database")));
+        let reached = Reached { pid: running.pid, targets: targets.map(str::to_owned).collect() };
+        put(&self.inbox().join(REACHED), serde_json::to_vec(&reached).unwrap());
         self.process.replace(program);
         self.started.set(self.clock.get());
     }

@@ -60,6 +60,7 @@ fn a_bad_build_is_switched_back_and_each_attempt_is_made_once() {
         ("2.0.0 hangs", "did not become ready"),
         ("2.0.0 never connects", "did not become ready"),
         ("2.0.0 unhealthy", "no firewall"),
+        ("2.0.0 loses the database", "cannot reach 1 of the 2 destinations"),
         ("2.0.0 uninstallable", "refused"),
     ] {
         let machine = Machine::requesting(program);
@@ -80,6 +81,14 @@ fn a_busy_package_manager_or_an_outage_only_postpones() {
     machine.request(NEW, 2);
     machine.is_offline.set(true);
     assert_stays(&machine, Stage::Postponed, "unreachable");
+}
+
+#[test]
+fn a_laptops_own_problem_only_postpones_but_a_bad_release_fails() {
+    assert!(
+        [Error::Held, Error::Dependency("libc6".into())].iter().all(|it| it.postpones(true) && !it.postpones(false))
+    );
+    assert!(!Error::InvalidSignature.postpones(true) && !Error::Exited("client".into()).postpones(true));
 }
 
 #[test]

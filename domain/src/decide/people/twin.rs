@@ -1,0 +1,85 @@
+//! Local users whom a directory has provisioned a second time. The directory cannot offboard the local one.
+//!
+//! **Invariant:** a merge drops no group or end date, and is refused while a rule names the local user.
+
+use super::local::conflict;
+use super::{end_date, local_group, user};
+use crate::command::{GroupChanges, SetEndDate};
+use crate::decide::{Draft, not_found};
+use crate::end_date::is_later;
+use crate::rows::{Account, Delegation, User};
+use crate::state::{Shared, Table};
+use crate::{Id, Rejected, State};
+
+/// Gives the groups and end dates of `local` to a directory's user, and deletes `local`.
+pub(crate) fn merge(draft: &mut Draft, local: User, into: Id) -> Result<(), Rejected> {
+    let twin = draft.state.by_id::<User>(into).ok_or_else(|| not_found("user", into))?;
+    check(draft.state, &local, &twin)?;
+    for role in draft.state.roles_of(&twin) {
+        draft.need_role(role, || format!("changing the administrator `{}`", twin.user_name))?;
+    }
+    let shared = Vec::from_iter(draft.state.group_ids_of(&twin));
+    for group in Vec::from_iter(draft.state.groups_of(&local).filter(|group| !shared.contains(&group.id()))) {
+        let name = draft.state.unique_name(&group);
+        if draft.state.editable_group_ids(&name).first() != Some(&group.id()) {
+            return Err(conflict(format!(
+                "cannot add members to `{name}`: first remove `{}` from it",
+                local.user_name
+            )));
+        }
+        match local.member_until_ms(group.number) {
+            0 => {
+                let twin = draft.state.by_id::<User>(into).ok_or_else(|| not_found("user", into))?;
+                local_group::regroup(draft, &twin, &GroupChanges { add: vec![name], remove: Vec::new() })?;
+            }
+            expires_ms => end_date::set(draft, &SetEndDate { user: into, group: Some(name), expires_ms, add: true })?,
+        }
+    }
+    if is_later(twin.expires_ms, local.expires_ms) {
+        end_date::set(draft, &SetEndDate { user: into, group: None, expires_ms: local.expires_ms, add: false })?;
+    }
+    user::remove(draft, local);
+    Ok(())
+}
+
+fn check(state: &State, local: &User, twin: &User) -> Result<(), Rejected> {
+    let name = &local.user_name;
+    let refusal = if state.is_local_user(twin) {
+        format!("`{}` is a local user too: merge into a user of a directory", twin.user_name)
+    } else if state.by_id::<Account>(local.id()).is_some_and(|account| account.is_owner) {
+        format!(
+            "`{name}` is an owner, which a directory's user cannot be: keep the account under another name with \
+             `selvedge user rename`, or first remove the role with `selvedge user owner --remove`"
+        )
+    } else if !local.is_enabled() || state.is_held(local.id(), local.vouched_epoch) {
+        format!("the local user `{name}` is disabled, expired or quarantined: delete the user instead")
+    } else if let Some(policy) = state.policies_naming([local.id()]).next() {
+        format!("policy `{}` names the local user `{name}`: change it first", policy.name)
+    } else if !state.sharing::<Delegation>(&Shared::Named(local.id())).is_empty() {
+        format!("the local user `{name}` is a team lead: change the delegation first")
+    } else {
+        return Ok(());
+    };
+    Err(conflict(refusal))
+}
+
+impl State {
+    /// The users of other directories who have a local user's name, or are called `ann` and have the address that is
+    /// that name, such as `ann@example.com`.
+    pub fn twins_of(&self, local: &User) -> Vec<User> {
+        let named = |name: &str| self.all_named(Table::User, name).into_iter().filter_map(|id| self.by_id::<User>(id));
+        let has_address = |user: &User| user.email().is_some_and(|it| it.eq_ignore_ascii_case(&local.user_name));
+        let short = local.user_name.split_once('@').into_iter().flat_map(|(short, _)| named(short)).filter(has_address);
+        named(&local.user_name).chain(short).filter(|user| user.directory != local.directory).collect()
+    }
+
+    /// The enabled local users who have a twin, each with the first.
+    pub fn twins(&self) -> Vec<(User, User)> {
+        let Some(local) = self.local_directory().filter(|_| self.directory_ids().count() > 1) else {
+            return Vec::new();
+        };
+        // A user with an external ID is offboarded by the provider of the local directory.
+        let users = self.rows_of::<User>(local.id(), 0).filter(|user| user.is_enabled() && user.external_id.is_empty());
+        users.filter_map(|user| self.twins_of(&user).into_iter().next().map(|twin| (user, twin))).collect()
+    }
+}
