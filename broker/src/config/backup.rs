@@ -20,7 +20,9 @@ pub(super) fn read(from: &mut Layers) -> Settings {
     let interval = from.or("backup.interval", Age(INTERVAL_DEFAULT)).0;
     let keep = from.or("backup.keep", KEEP_DEFAULT);
     let endpoint: Option<String> = from.optional("backup.s3_endpoint");
-    let region: Option<String> = from.optional("backup.s3_region");
+    let usual_region =
+        ["AWS_REGION", "AWS_DEFAULT_REGION"].into_iter().flat_map(std::env::var).find(|it| !it.is_empty());
+    let region = from.or("backup.s3_region", usual_region.unwrap_or_else(|| "us-east-1".to_owned()));
     let key_id: Option<String> = from.optional("backup.s3_key_id");
     let secret_file: Option<PathBuf> = from.optional("backup.s3_secret_file");
 

@@ -273,7 +273,7 @@ fn every_field_is_shown_once_with_its_default() {
             "backup.interval \"1d\"",
             "backup.keep 14",
             "backup.s3_endpoint -",
-            "backup.s3_region -",
+            "backup.s3_region \"us-east-1\"",
             "backup.s3_key_id -",
             "backup.s3_secret_file -",
         ]

@@ -48,24 +48,21 @@ fn an_administrator_replaces_a_connector_whose_key_is_lost() {
 }
 
 #[test]
-fn enrolling_again_removes_the_former_entry_unless_the_name_changes_as_on_a_clone() {
-    let deployment = Deployment::start(binary(), 1);
+fn joining_again_removes_the_former_entry_unless_the_name_changes_as_on_a_clone() {
+    let mut deployment = Deployment::start(binary(), 1);
     deployment.apply_segments(&[]);
-    let state = deployment.enrol("connector", "office", "here");
-    for (name, entries) in [("office", 1), ("clone", 2)] {
-        let (token, web) = (deployment.secret("connector", "here"), deployment.brokers[0].web.to_string());
-        deployment.ok(&[
-            "connector",
-            "enrol",
-            "--web",
-            &web,
-            "--secret",
-            &token,
-            "--name",
-            name,
-            "--state",
-            text(&state),
-        ]);
-        assert_eq!(deployment.connectors().len(), entries, "{name}");
+    let rounds = [("office", "connector started"), ("office", "this replaces"), ("clone", "stays listed")];
+    for (round, (name, expected)) in rounds.into_iter().enumerate() {
+        let secret = deployment.secret("connector", "here").replacen("sv1.", "svj1.", 1);
+        let mut join = deployment.command(&["join", "--foreground", "--name", name, "--allow", "10.0.0.0/8"]);
+        join.env("SELVEDGE_VOLUME", deployment.path("volume"));
+        join.env("SELVEDGE_JOIN_TOKEN", format!("connector@{}/{secret}", deployment.brokers[0].web));
+        let process = format!("join-{round}");
+        deployment.keep(&process, join);
+        let log = deployment.path(&format!("{process}.log"));
+        wait(expected, || std::fs::read_to_string(&log).is_ok_and(|log| log.contains(expected)));
+        deployment.kill(&process);
+        wait("the connector to be gone", || deployment.attachments().is_empty());
     }
+    assert_eq!(deployment.connectors().len(), 2);
 }

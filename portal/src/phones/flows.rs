@@ -31,7 +31,7 @@ use super::{dns, tcp, udp};
 use crate::Portal;
 use crate::metric_names::PORTAL_LIMITS;
 
-/// TCP connections and UDP sessions. A connection's buffers grow to 512 KiB.
+/// TCP connections and UDP sessions. A connection's buffers grow to 768 KiB.
 const SESSIONS_MAX: usize = 8_192;
 const SESSIONS_PER_PHONE_MAX: usize = 256;
 /// DNS queries, and connections to the portal's own address.

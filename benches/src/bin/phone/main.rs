@@ -1,8 +1,9 @@
-//! Measures what phones cost: CPU per GiB against `wireguard-go` as the server, and a portal's memory per idle phone.
+//! Measures what phones cost: CPU per GiB and the rate on an uneven line against `wireguard-go` as the server, and a portal's memory per idle phone.
 //!
 //! Everything happens in a network of its own.
 
 mod idle;
+mod uneven;
 
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
@@ -60,19 +61,21 @@ fn main() -> anyhow::Result<()> {
     // Before the transfers, whose freed buffers the idle phones would reuse.
     let idle_kib = idle::kib_per_phone(&deployment, args.phones.into())?;
     let named = SocketAddr::from((wait_for("the name", || busy.resolve("shop.internal")), source.address.port()));
-    let cpu_ratio = against_wireguard(&deployment, &busy, named, &rival, args.mib << 20)?;
-    println!("RESULT phone cpu_ratio_wireguard={cpu_ratio:.3} idle_kib={idle_kib:.1}");
+    let [cpu_ratio, uneven_ratio] = against_wireguard(&deployment, &busy, named, &rival, args.mib << 20)?;
+    println!(
+        "RESULT phone cpu_ratio_wireguard={cpu_ratio:.3} uneven_ratio_wireguard={uneven_ratio:.3} idle_kib={idle_kib:.1}"
+    );
     Ok(())
 }
 
-/// Compares the servers' CPU per GiB. The clients and the load do not count.
+/// Compares the servers' CPU per GiB, without the clients and the load. Then compares the rates on the worse uneven line.
 fn against_wireguard(
     deployment: &Deployment,
     phone: &Phone,
     named: SocketAddr,
     rival: &Path,
     flow_bytes: u64,
-) -> anyhow::Result<f64> {
+) -> anyhow::Result<[f64; 2]> {
     let machines = [("near", "203.0.113.10"), ("far", "203.0.113.11")];
     for (name, address) in machines {
         sites::machine(name, "127.0.0.1", &[("wan", address)], "203.0.113.1");
@@ -97,7 +100,19 @@ fn against_wireguard(
         let theirs = within("near", || measure("wireguard-go", &[server.id()], tunnelled))?;
         ratios.push(ours / theirs);
     }
-    Ok(median(&ratios))
+    network::sh(&format!("ip -n far route add {} dev wg1 congctl cubic", wireguard::INSIDE[0]));
+    let redirect =
+        |device: &str, to: SocketAddr| format!("wg set {device} peer $(wg show {device} peers) endpoint {to}");
+    let mut uneven_ratio = f64::MAX;
+    for line in uneven::LINES {
+        phone.ok(&redirect("busy", line.to(phone::ENDPOINT.parse()?)?));
+        let ours = phone.within(|| uneven::download(named))?;
+        network::sh(&redirect("wg0", line.to("203.0.113.11:51820".parse()?)?));
+        let theirs = within("near", || uneven::download(tunnelled))?;
+        println!("{line:?}: portal {ours:.1} Mbit/s, wireguard-go {theirs:.1} Mbit/s");
+        uneven_ratio = uneven_ratio.min(ours / theirs);
+    }
+    Ok([median(&ratios), uneven_ratio])
 }
 
 fn both_ways(to: SocketAddr, bytes: u64) -> anyhow::Result<()> {

@@ -40,8 +40,8 @@ pub struct Bucket {
     pub prefix: String,
     /// URL of the service, unless it is AWS.
     pub endpoint: Option<String>,
-    /// The bucket's region; otherwise `us-east-1`, unless there is no access key and `AWS_REGION` is set.
-    pub region: Option<String>,
+    /// The bucket's region.
+    pub region: String,
     /// An access key's ID and the file with its secret; otherwise `AWS_*` variables or the machine's role are used.
     pub access_key: Option<(String, PathBuf)>,
 }
@@ -176,15 +176,13 @@ impl Bucket {
         if let Some(endpoint) = &self.endpoint {
             builder = builder.with_endpoint(endpoint).with_allow_http(endpoint.starts_with("http://"));
         }
-        if let Some(region) = &self.region {
-            builder = builder.with_region(region);
-        }
         // Buckets with Object Lock require a checksum, but R2 refuses it on parts. The signature covers the content too.
         if !builder.get_config_value(&AmazonS3ConfigKey::Endpoint).is_some_and(|url| is_r2(&url)) {
             builder = builder.with_checksum_algorithm(Checksum::SHA256);
         }
         builder
             .with_bucket_name(&self.name)
+            .with_region(&self.region)
             .with_retry(RetryConfig {
                 max_retries: RETRIES_MAX,
                 retry_timeout: RETRY_TIMEOUT,
@@ -213,4 +211,15 @@ async fn copy(from: &Path, partial: &Path, to: &Path) -> io::Result<u64> {
     file.sync_all().await?;
     fs::rename(partial, to).await?;
     Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn r2_is_known_by_its_host_name() {
+        assert!(is_r2("https://1234.eu.r2.cloudflarestorage.com"));
+        assert!(!is_r2("https://s3.example.com/a.r2.cloudflarestorage.com"));
+    }
 }

@@ -177,7 +177,7 @@ fn bucket_from_variables() -> anyhow::Result<Bucket> {
         name: String::new(),
         prefix: String::new(),
         endpoint: first(["AWS_ENDPOINT_URL", "AWS_ENDPOINT"]),
-        region: first(["AWS_REGION", "AWS_DEFAULT_REGION"]),
+        region: first(["AWS_REGION", "AWS_DEFAULT_REGION"]).unwrap_or_else(|| "us-east-1".to_owned()),
         access_key: None,
     })
 }

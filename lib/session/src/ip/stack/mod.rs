@@ -1,7 +1,8 @@
 //! TCP in this process. Each connection has a stack of its own, so that none can slow down another.
 
+mod congestion;
 mod queues;
-mod sack;
+mod sender;
 #[cfg(test)]
 mod tests;
 
@@ -12,9 +13,9 @@ use std::time::Duration;
 
 use selvedge_proto::resume::BATCH_BYTES;
 use smoltcp::iface::{Config, Interface, PollIngressSingleResult, SocketHandle, SocketSet};
-use smoltcp::socket::tcp::{CongestionControl, Socket, SocketBuffer, State};
+use smoltcp::socket::tcp::{Socket, SocketBuffer, State};
 use smoltcp::time::Instant;
-use smoltcp::wire::{HardwareAddress, IpCidr, TcpPacket};
+use smoltcp::wire::{HardwareAddress, IPV4_HEADER_LEN, IPV6_HEADER_LEN, IpCidr, TCP_HEADER_LEN, TcpPacket};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuardRef};
@@ -23,7 +24,7 @@ use super::Header;
 use super::fragments::MTU_MIN;
 use super::pipe::Pipe;
 use queues::Queues;
-use sack::{DUPLICATE_ACKS, LossDetector};
+use sender::Sender;
 
 /// The capacity that a queue of packets needs to hold the whole window of a remote peer.
 pub const QUEUED_MAX: usize = 256;
@@ -92,7 +93,10 @@ pub struct Connection {
     sockets: SocketSet<'static>,
     socket: SocketHandle,
     queues: Queues,
-    losses: LossDetector,
+    /// Only on a remote path.
+    sender: Option<Sender>,
+    /// When the sender has more to do, counted from `began`.
+    sender_due: Option<Duration>,
 }
 
 impl Connection {
@@ -107,12 +111,14 @@ impl Connection {
         socket.set_ack_delay(None);
         // Fails only for port 0, to which nobody can connect.
         let _ = socket.listen(to);
-        socket.set_congestion_control(if is_remote { CongestionControl::Cubic } else { CongestionControl::None });
+        socket.set_nagle_enabled(false);
         socket.set_keep_alive(is_remote.then(|| KEEP_ALIVE.into()));
         let mut sockets = SocketSet::new(Vec::new());
         let socket = sockets.add(socket);
         let began = tokio::time::Instant::now();
-        Self { to, is_remote, began, interface, sockets, socket, queues, losses: LossDetector::default() }
+        let headers = TCP_HEADER_LEN + if to.is_ipv4() { IPV4_HEADER_LEN } else { IPV6_HEADER_LEN };
+        let sender = is_remote.then(|| Sender::new(mtu - headers));
+        Self { to, is_remote, began, interface, sockets, socket, queues, sender, sender_due: None }
     }
 
     /// Moves bytes between the program and a stream until both have finished. If the connection ends before the program
@@ -177,6 +183,8 @@ impl Connection {
             let now = self.now();
             let delay = self.interface.poll_delay(now, &self.sockets);
             let delay = delay.map_or(IDLE, |delay| Duration::from_micros(delay.total_micros()));
+            let delay = self.sender_due.map_or(delay, |due| delay.min(due.saturating_sub(self.began.elapsed())));
+            let room = if reads { self.room() } else { 0 };
             let socket = self.socket();
             if matches!(state, State::CloseWait | State::LastAck | State::Closing | State::TimeWait) {
                 unfinished.take().map(DropGuardRef::disarm);
@@ -193,7 +201,6 @@ impl Connection {
                 writes = false;
                 writer.close();
             }
-            let room = if reads && socket.may_send() { socket.send_capacity() - socket.send_queue() } else { 0 };
             let received = if writes { socket.peek(BATCH_BYTES).unwrap_or_default() } else { &[] };
             tokio::select! {
                 biased;
@@ -222,8 +229,17 @@ impl Connection {
     }
 
     fn receive(&mut self, packet: Vec<u8>) {
-        let is_loss = self.is_remote && self.losses.shows_loss(&packet, self.queues.mtu);
-        self.queues.received.extend(std::iter::repeat_n(packet, if is_loss { 1 + DUPLICATE_ACKS } else { 1 }));
+        let now = self.began.elapsed();
+        if self.sender.as_mut().is_none_or(|sender| sender.receive(&packet, now)) {
+            self.queues.received.push_back(packet);
+        }
+    }
+
+    /// How many bytes to take from the stream.
+    fn room(&mut self) -> usize {
+        let socket = self.socket();
+        let free = if socket.may_send() { socket.send_capacity() - socket.send_queue() } else { 0 };
+        self.sender.as_ref().map_or(free, |sender| sender.room(free))
     }
 
     fn poll(&mut self) {
@@ -231,9 +247,6 @@ impl Connection {
         while self.interface.poll_ingress_single(now, &mut self.queues, &mut self.sockets)
             != PollIngressSingleResult::None
         {}
-        // A bulk transfer waits for room for whole segments, because only packets of one size can be sent as a batch.
-        let is_bulk = self.is_remote && self.socket().send_queue() > REMOTE_WINDOW_BYTES / 2;
-        self.socket().set_nagle_enabled(is_bulk);
         self.interface.poll(now, &mut self.queues, &mut self.sockets);
         // smoltcp 0.14 sends window probes without end if the peer acknowledges a FIN while its window stays closed.
         if self.queues.is_full() {
@@ -245,6 +258,12 @@ impl Connection {
             let socket = self.socket();
             let limit = if socket.state() == State::SynReceived { HANDSHAKE_TIMEOUT } else { SILENCE_TIMEOUT };
             socket.set_timeout(Some(limit.into()));
+        }
+        let is_open = self.socket().is_open();
+        if let Some(sender) = &mut self.sender {
+            let sent = &mut self.queues.sent;
+            *sent = std::mem::take(sent).into_iter().filter_map(|packet| sender.take(packet)).collect();
+            self.sender_due = if is_open { sender.send(self.began.elapsed(), sent) } else { None };
         }
     }
 

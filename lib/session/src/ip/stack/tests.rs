@@ -1,5 +1,6 @@
 //! A connection against a second stack, over a simulated network and in virtual time.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -227,4 +228,51 @@ fn fuzz_packets() {
             connection.iter_mut().for_each(Connection::poll);
         }
     });
+}
+
+/// Downloads for five seconds at 20 Mbit/s and 60 ms, and returns the share of that rate which arrives.
+async fn share_of_a_line(queue: Duration, late_every: u32) -> f64 {
+    const TICK: Duration = Duration::from_millis(1);
+    const TIME: Duration = Duration::from_secs(5);
+    const BYTES_PER_S: f64 = 2_500_000.0;
+    let mut pair = Pair::connected(REMOTE).await;
+    let began = tokio::time::Instant::now();
+    let (mut down, mut up) = (BTreeMap::new(), VecDeque::new());
+    let (mut count, mut busy_until, mut read) = (0_u32, Duration::ZERO, 0);
+    let chunk = vec![0; BATCH_BYTES];
+    while began.elapsed() < TIME {
+        let _ = timeout(Duration::ZERO, pair.application.1.write(&chunk)).await;
+        sleep(TICK).await;
+        let now = began.elapsed();
+        for packet in std::mem::take(&mut *pair.to_phone.lock()) {
+            count += 1;
+            if busy_until <= now + queue {
+                busy_until = busy_until.max(now) + Duration::from_secs_f64(packet.len() as f64 / BYTES_PER_S);
+                down.insert(
+                    (busy_until + TICK * if count.is_multiple_of(late_every) { 35 } else { 30 }, count),
+                    packet,
+                );
+            }
+        }
+        while let Some(first) = down.first_entry().filter(|first| first.key().0 <= now) {
+            pair.phone.receive(first.remove());
+            pair.phone.poll();
+            while let Ok(count @ 1..) = pair.phone.socket().recv(|bytes| (bytes.len(), bytes.len())) {
+                read += count;
+            }
+        }
+        up.extend(pair.phone.queues.sent.drain(..).map(|packet| (now + 30 * TICK, packet)));
+        while let Some((_, packet)) = up.pop_front_if(|(due, _)| *due <= now) {
+            pair.from_phone.send(packet).await.unwrap();
+        }
+    }
+    read as f64 / TIME.as_secs_f64() / BYTES_PER_S
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_download_fills_a_line_with_a_short_queue_or_with_reordering() {
+    for (queue_ms, late_every) in [(20, 0), (200, 100)] {
+        let share = share_of_a_line(Duration::from_millis(queue_ms), late_every).await;
+        assert!(share > 0.8, "{share} with a queue of {queue_ms} ms, and 1 in {late_every} packets late");
+    }
 }
