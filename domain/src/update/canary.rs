@@ -1,13 +1,11 @@
 //! Canaries update first, and must stay healthy for the soak time before the rest of their group follows.
 
-use std::collections::BTreeSet;
-
 use selvedge_types::Version;
 
 use super::planner::Planner;
 use super::{MINUTE_MS, Wait};
-use crate::command::{FailUpdate, Subject, UpdateStep};
-use crate::rows::{Availability, Soak, SoakPhase, UpdateMachine, UpdatePlan};
+use crate::command::{FailUpdate, UpdateStep};
+use crate::rows::{Soak, SoakPhase, UpdateMachine, UpdatePlan};
 
 /// A canary that stays unhealthy for this long has failed.
 const UNHEALTHY_MS_MAX: u64 = 5 * MINUTE_MS;
@@ -108,19 +106,16 @@ impl Planner<'_> {
         Ok(soak_step(soak.machines.clone(), phase))
     }
 
-    /// A destination that a connector cannot reach, although all those of its group that have yet to update can.
+    /// A destination that a canary cannot reach, although all that have checked it on the previous version can.
     fn lost_target(&self, plan: &UpdatePlan, target: &Version, canary: UpdateMachine) -> Option<String> {
-        let down = |machine: UpdateMachine| {
-            let Some(Subject::Connector(id)) = machine.subject else { return None };
-            let key = id.key();
-            let reports = self.state.rows_under::<Availability>(&key).filter(|report| report.up);
-            reports.max_by_key(|report| (report.stream, report.since_ms)).map(|report| report.down)
+        let mut older = self.participants(plan);
+        older.retain(|member| !member.observed.has_reached(target));
+        let is_reachable = |destination: &String| {
+            let mut results = older.iter().filter_map(|member| member.observed.reaches.get(destination)).peekable();
+            results.peek().is_some() && results.all(|is_up| *is_up)
         };
-        let mut lost = BTreeSet::from_iter(down(canary)?);
-        let older = self.participants(plan).into_iter().filter(|member| !member.observed.has_reached(target));
-        let others = Vec::from_iter(older.filter_map(|member| down(member.machine)));
-        others.iter().flatten().for_each(|unreachable| _ = lost.remove(unreachable));
-        if others.is_empty() { None } else { lost.pop_first() }
+        let mut results = self.fleet.get(canary)?.reaches.iter();
+        results.find(|(destination, is_up)| !**is_up && is_reachable(destination)).map(|(lost, _)| lost.clone())
     }
 }
 

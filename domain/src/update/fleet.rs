@@ -43,6 +43,8 @@ pub struct Observed {
     pub has_sessions: bool,
     /// The last attempt on its host.
     pub report: Option<Report>,
+    /// For a connector whose group watches canaries: whether it reaches each destination that it has checked.
+    pub reaches: BTreeMap<String, bool>,
 }
 
 impl Observed {

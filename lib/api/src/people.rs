@@ -257,7 +257,7 @@ pub struct UserOwner {
 pub struct UserMerge {
     /// The local user's `userName` or ID.
     pub user: String,
-    /// `directory/userName` or ID; by default, the user with the same name or address.
+    /// `directory/userName` or ID; by default, the twin that `health` reports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub into: Option<String>,
 }

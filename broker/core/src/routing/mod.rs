@@ -299,6 +299,18 @@ impl Routing {
             || soft.elsewhere().filter_map(|lists| lists.connectors.get(&connector)).any(|there| there.copied)
     }
 
+    /// Whether a connector reaches each target that it has checked, and that its own configuration allows.
+    pub fn reaches(&self, connector: Id) -> BTreeMap<String, bool> {
+        let soft = self.soft.lock();
+        let heard = soft.brokers.values().filter(|heard| heard.alive());
+        let here = soft.connectors.get(&connector).map(|here| here.report(connector));
+        let reports = heard.filter_map(|heard| heard.lists.connectors.get(&connector)).chain(&here);
+        let Some(report) = reports.max_by_key(|report| report.stream) else { return BTreeMap::new() };
+        let refused = BTreeSet::from_iter(chosen(&report.down, &report.not_allowed));
+        let down = report.down.iter().filter(|target| !refused.contains(target)).map(|target| (target.clone(), false));
+        report.rtts.iter().map(|up| (format!("{}:{}", up.host, up.port), true)).chain(down).collect()
+    }
+
     /// The targets that a connector's own configuration does not allow, as it told this broker.
     pub fn not_allowed(&self, connector: Id, broker: u64) -> Vec<String> {
         let soft = self.soft.lock();
@@ -624,6 +636,7 @@ mod tests {
         assert!(refused.contains("not allowed by the connector's `allow` list"), "{refused}");
         assert_eq!(fate(Transport::Udp, 53), Fate::Chosen.to_string());
         assert_eq!(routing.not_allowed(connector, 1), ["dns.internal:54"]);
+        assert_eq!(Vec::from_iter(routing.reaches(connector).into_values()), [false]);
         assert_eq!(routing.tell(2).connectors[0].not_allowed, [1]);
     }
 

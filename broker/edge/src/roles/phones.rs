@@ -63,7 +63,11 @@ pub(super) async fn describe(edge: &Edge, end: &End, visit: &Visit) -> Result<Ph
     let device = find(&state, end, &visit.grant).ok_or(SessionCode::Refused)?;
     let login = match state.phone_status(&device, now_ms) {
         PhoneStatus::SignedIn => state.phone_login(&device),
-        PhoneStatus::SignedOut | PhoneStatus::Excluded => None,
+        PhoneStatus::SignedOut => None,
+        PhoneStatus::Excluded => {
+            record_refusal(edge, end, visit, &device).await;
+            None
+        }
         PhoneStatus::NeedsConfiguration | PhoneStatus::Refused => {
             record_refusal(edge, end, visit, &device).await;
             return Err(SessionCode::Refused);

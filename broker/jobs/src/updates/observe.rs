@@ -1,8 +1,10 @@
 //! Collects the reports of brokers and machines for the planner.
 
+use std::collections::BTreeMap;
+
 use selvedge_broker_edge::FleetScope;
 use selvedge_domain::command::Subject;
-use selvedge_domain::rows::{BrokerRole, EnrolKind};
+use selvedge_domain::rows::{BrokerRole, EnrolKind, SoakPhase, UpdateGroup};
 use selvedge_domain::update::{Fleet, Observed, Report, Stage};
 use selvedge_domain::{Id, State};
 use selvedge_proto::control::{UpdatePhase, UpdateStatus};
@@ -46,6 +48,7 @@ async fn add_attached(context: &JobsContext, fleet: &mut Fleet, scope: FleetScop
         let observed = Observed {
             is_healthy: machine.trouble.is_empty(),
             has_sessions: machine.has_sessions,
+            reaches: reaches(context, &state, subject).unwrap_or_default(),
             ..parse(&machine.build, machine.update.as_ref())
         };
         fleet.machines.insert(subject, observed);
@@ -53,6 +56,13 @@ async fn add_attached(context: &JobsContext, fleet: &mut Fleet, scope: FleetScop
     }
     let has_machines = |node: &u64| state.broker(*node).is_some_and(|broker| broker.has(BrokerRole::Edge));
     attached.unanswered.iter().copied().filter(has_machines).collect()
+}
+
+fn reaches(context: &JobsContext, state: &State, subject: Subject) -> Option<BTreeMap<String, bool>> {
+    let Subject::Connector(id) = subject else { return None };
+    let soak = state.update_plan(UpdateGroup::of(state, subject)?).soak?;
+    let routing = context.routing.as_ref()?;
+    (soak.phase() != SoakPhase::Passed).then(|| routing.reaches(id))
 }
 
 fn subject_of(state: &State, id: Id, kinds: &[EnrolKind]) -> Option<Subject> {

@@ -92,7 +92,7 @@ pub enum Command {
     Merge {
         #[command(flatten)]
         which: Which,
-        /// The directory's user (default: the one with the same name or address)
+        /// The directory's user (default: the twin that `selvedge health` reports)
         #[arg(long, value_name = "DIRECTORY/NAME")]
         into: Option<String>,
     },

@@ -1,13 +1,13 @@
 //! Local users whom a directory has provisioned a second time. The directory cannot offboard the local one.
 //!
-//! **Invariant:** a merge drops no group or end date, and is refused while a rule names the local user.
+//! **Invariant:** a merge drops no group or end date, and is refused while a rule names only the local user.
 
 use super::local::conflict;
 use super::{end_date, local_group, user};
 use crate::command::{GroupChanges, SetEndDate};
 use crate::decide::{Draft, not_found};
 use crate::end_date::is_later;
-use crate::rows::{Account, Delegation, User};
+use crate::rows::{Account, AdminRole, Delegation, Directory, Policy, User};
 use crate::state::{Shared, Table};
 use crate::{Id, Rejected, State};
 
@@ -19,8 +19,14 @@ pub(crate) fn merge(draft: &mut Draft, local: User, into: Id) -> Result<(), Reje
         draft.need_role(role, || format!("changing the administrator `{}`", twin.user_name))?;
     }
     let shared = Vec::from_iter(draft.state.group_ids_of(&twin));
-    for group in Vec::from_iter(draft.state.groups_of(&local).filter(|group| !shared.contains(&group.id()))) {
+    for group in Vec::from_iter(draft.state.groups_of(&local)) {
         let name = draft.state.unique_name(&group);
+        if shared.contains(&group.id()) {
+            if local.member_until_ms(group.number) == twin.member_until_ms(group.number) {
+                continue;
+            }
+            return Err(conflict(format!("both users are in `{name}`, with different end dates: first remove one")));
+        }
         if draft.state.editable_group_ids(&name).first() != Some(&group.id()) {
             return Err(conflict(format!(
                 "cannot add members to `{name}`: first remove `{}` from it",
@@ -44,6 +50,7 @@ pub(crate) fn merge(draft: &mut Draft, local: User, into: Id) -> Result<(), Reje
 
 fn check(state: &State, local: &User, twin: &User) -> Result<(), Rejected> {
     let name = &local.user_name;
+    let names_twin = |policy: &Policy| policy.references.iter().any(|it| it.id == twin.id);
     let refusal = if state.is_local_user(twin) {
         format!("`{}` is a local user too: merge into a user of a directory", twin.user_name)
     } else if state.by_id::<Account>(local.id()).is_some_and(|account| account.is_owner) {
@@ -53,8 +60,12 @@ fn check(state: &State, local: &User, twin: &User) -> Result<(), Rejected> {
         )
     } else if !local.is_enabled() || state.is_held(local.id(), local.vouched_epoch) {
         format!("the local user `{name}` is disabled, expired or quarantined: delete the user instead")
-    } else if let Some(policy) = state.policies_naming([local.id()]).next() {
-        format!("policy `{}` names the local user `{name}`: change it first", policy.name)
+    } else if state.roles_of(local).any(|role| role != AdminRole::Unspecified) {
+        format!("the local user `{name}` has a role: give that to a group of the directory, and remove it here first")
+    } else if let Some(policy) = state.policies_naming([local.id()]).find(|it| !names_twin(it)) {
+        let directory =
+            twin.directory.and_then(|id| state.by_id::<Directory>(id)).map(|it| it.name).unwrap_or_default();
+        format!("policy `{}` names only the local user: first add `{directory}/{}` to it", policy.name, twin.user_name)
     } else if !state.sharing::<Delegation>(&Shared::Named(local.id())).is_empty() {
         format!("the local user `{name}` is a team lead: change the delegation first")
     } else {

@@ -132,7 +132,8 @@ fn a_canary_goes_first_and_an_interruption_restarts_its_soak_time_or_fails_it() 
 
 #[test]
 fn a_canary_fails_if_it_alone_cannot_reach_an_application() {
-    for is_outage in [false, true] {
+    for elsewhere in [Some(true), Some(false), None] {
+        let is_lost = elsewhere == Some(true);
         let mut world = World::with_brokers_on(NEW);
         let [other, canary] = [Connector, Connector].map(|kind| world.add(kind));
         world.change(&[], canaries(&[canary], 0));
@@ -140,15 +141,11 @@ fn a_canary_fails_if_it_alone_cannot_reach_an_application() {
         world.after(0);
         world.report(canary, Stage::Updated);
         world.after(0);
-        for (machine, is_down) in [(canary, true), (other, is_outage)] {
-            let Subject::Connector(id) = machine else { unreachable!() };
-            let down = Vec::from_iter(is_down.then(|| "wiki:443".to_owned()));
-            let report = crate::rows::Availability { connector: Some(id), up: true, down, ..Default::default() };
-            world.replica.state.put(&report);
-        }
+        world.machine(canary).reaches.insert("wiki:443".into(), false);
+        world.machine(other).reaches.extend(elsewhere.map(|is_up| ("wiki:443".into(), is_up)));
         world.after(1);
-        assert_eq!(world.after(10).contains(&other), is_outage);
-        assert_eq!(world.plan(canary).failure.is_some_and(|it| it.reason.contains("`wiki:443`")), !is_outage);
+        assert_eq!(world.after(10).contains(&other), !is_lost);
+        assert_eq!(world.plan(canary).failure.is_some_and(|it| it.reason.contains("`wiki:443`")), is_lost);
     }
 }
 

@@ -55,4 +55,17 @@ fn a_merge_lifts_no_restriction_and_passes_on_no_role() {
         LocalUser { id: replica.state.by_id::<Login>(admin.id.unwrap()).unwrap().user.unwrap(), ..other };
     replica.refused(replica.owner(), change(administrator, UserChange::Merge(twin)));
     assert_eq!(replica.state.roles_of(&replica.state.by_id(twin).unwrap()).count(), 0);
+
+    replica.done(replica.owner(), apply(objects("{kind: Policy, name: no-dan, deny: {users: [dan, twin]}}")));
+    replica.done(replica.owner(), change(denied, UserChange::Merge(twin)));
+    let [permanent, temporary] = ["pia", "tim"].map(|name| member(&mut replica, name, &["temps"], false));
+    let until = SetEndDate {
+        user: temporary.id,
+        group: Some("temps".into()),
+        expires_ms: replica.now_ms + HOUR_MS,
+        add: false,
+    };
+    replica.done(replica.owner(), Body::SetEndDate(until));
+    replica.done(replica.owner(), change(temporary, UserChange::Merge(twin)));
+    assert_eq!(replica.refused(replica.owner(), change(permanent, UserChange::Merge(twin))), RejectedCode::Conflict);
 }

@@ -3,7 +3,7 @@
 //! smoltcp does neither: it takes reordering for loss, and repairs one hole in each round trip. Its retransmission timer
 //! remains the last resort.
 //!
-//! **Invariant:** every segment from smoltcp is sent, acknowledged, or replaced by a later one from smoltcp.
+//! **Invariant:** every byte from smoltcp is kept until it is acknowledged, and sent again whenever smoltcp repeats it.
 //!
 //! **Source** RFC 8985 (RACK), section 6.2.
 
@@ -88,16 +88,22 @@ impl Sender {
         if start == end || is_keep_alive {
             return Some(packet);
         }
-        let mut is_repeated = false;
-        while let Some(old) = self.segments.pop_back_if(|old| old.end > start) {
-            is_repeated = true;
+        let first = self.segments.partition_point(|old| old.end <= start);
+        let after = self.segments.partition_point(|old| old.start < end);
+        for index in first..after {
+            let old = &mut self.segments[index];
+            old.is_repeated = true;
             // A repeated probe of a closed window has one byte, and is no sign of congestion.
-            if let (State::Sent { number, .. }, 2..) = (old.state, old.bytes()) {
+            if let (State::Sent { number, .. }, 2..) = (std::mem::replace(&mut old.state, State::Waiting), old.bytes())
+            {
                 self.note_loss(number);
                 self.congestion.restart();
             }
         }
-        self.segments.push_back(Segment { start, end, packet, state: State::Waiting, is_repeated });
+        if self.segments.back().is_none_or(|last| last.end < end) {
+            while self.segments.pop_back_if(|old| old.start >= start).is_some() {}
+            self.segments.push_back(Segment { start, end, packet, state: State::Waiting, is_repeated: first < after });
+        }
         None
     }
 
@@ -136,8 +142,9 @@ impl Sender {
     pub(super) fn send(&mut self, now: Duration, out: &mut VecDeque<Vec<u8>>) -> Option<Duration> {
         let next_loss = self.detect_losses(now);
         let mut flight = self.bytes_in(|state| matches!(state, State::Sent { .. }));
-        for segment in self.segments.iter_mut().filter(|segment| segment.state == State::Waiting) {
-            if flight >= self.congestion.window() {
+        for (index, segment) in self.segments.iter_mut().enumerate().filter(|(_, it)| it.state == State::Waiting) {
+            // Everything waits for the first, and without SACK nothing leaves the flight before it has arrived.
+            if index > 0 && flight >= self.congestion.window() {
                 break;
             }
             let due = self.congestion.next_send();

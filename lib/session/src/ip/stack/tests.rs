@@ -140,6 +140,19 @@ async fn two_losses_in_a_window_are_repaired_without_a_timeout() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_loss_is_repaired_without_a_timeout_for_a_peer_without_sack() {
+    let mut pair = Pair::connected(REMOTE).await;
+    pair.application.1.write(&[0; 100_000]).await.unwrap();
+    sleep(ROUND_TRIP).await;
+    pair.to_phone.lock().remove(2).unwrap();
+    let without_options = |packet: &mut Vec<u8>| TcpPacket::new_unchecked(&mut packet[20..]).options_mut().fill(0);
+    for _ in 0..40 {
+        pair.round(|packets| packets.iter_mut().for_each(without_options)).await;
+    }
+    assert_eq!(pair.read.len(), 100_000);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_bulk_transfer_sends_whole_segments() {
     let mut pair = Pair::connected(REMOTE).await;
     pair.application.1.write(&[0; REMOTE_WINDOW_BYTES]).await.unwrap();

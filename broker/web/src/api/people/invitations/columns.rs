@@ -26,7 +26,7 @@ pub(super) fn is_same(title: &str, other: &str) -> bool {
 }
 
 fn may_repeat(meaning: Meaning) -> bool {
-    matches!(meaning, Meaning::Groups | Meaning::Status | Meaning::Disabled | Meaning::AccountExpiry)
+    matches!(meaning, Meaning::Groups | Meaning::Status | Meaning::Disabled | Meaning::EndDate | Meaning::AccountExpiry)
 }
 
 /// Google Workspace has `First Name [Required]`, and Entra ID `Block sign in (Yes/No) [accountEnabled]`.
@@ -37,13 +37,15 @@ fn simplified(title: &str) -> String {
 
 fn by_title(title: &str) -> &'static [Meaning] {
     match title {
-        "email" | "mail" | "emailaddress" | "emailadresse" | "primaryemail" | "workemail" => &[Meaning::Email],
-        "username" | "login" | "userprincipalname" => &[Meaning::UserName],
+        "email" | "mail" | "emailaddress" | "emailadresse" | "primaryemail" | "workemail" | "useremail" => {
+            &[Meaning::Email]
+        }
+        "username" | "login" | "userprincipalname" | "userlogin" => &[Meaning::UserName],
         "name" | "fullname" | "displayname" => &[Meaning::Name],
-        "firstname" | "givenname" => &[Meaning::FirstName],
-        "lastname" | "surname" | "familyname" => &[Meaning::LastName],
+        "firstname" | "givenname" | "userfirstname" => &[Meaning::FirstName],
+        "lastname" | "surname" | "familyname" | "userlastname" => &[Meaning::LastName],
         "status" | "accountstatus" | "userstatus" | "employmentstatus" => &[Meaning::Status],
-        "active" | "isactive" | "enabled" | "accountenabled" => &[Meaning::Status],
+        "active" | "isactive" | "enabled" | "accountenabled" | "useraccountcontrol" => &[Meaning::Status],
         "disabled" | "accountdisabled" | "inactive" | "deactivated" | "archived" => &[Meaning::Disabled],
         "suspended" | "blocked" | "blockcredential" | "blocksignin" | "signinblocked" => &[Meaning::Disabled],
         "group" | "groups" => &[Meaning::Groups],

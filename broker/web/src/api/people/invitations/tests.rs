@@ -56,6 +56,7 @@ fn a_bad_row_is_named_by_its_line() {
 fn exports_of_entra_id_and_okta_name_the_right_users() {
     assert_eq!(read("userPrincipalName,mail\nal@x.test,a@x.test\nb@x.test,"), "a@x.test|| b@x.test||");
     assert_eq!(read("User,Login,Status\nAnn Lee,a@x.test,ACTIVE"), "a@x.test|Ann Lee|");
+    assert_eq!(read("mail,userAccountControl\na@x.test,66048"), "a@x.test||");
     assert!(read("Login,Email\nann,").contains("is missing"));
 }
 
@@ -66,6 +67,7 @@ fn blocked_and_expired_accounts_are_skipped() {
         ("Block sign in (Yes/No) [accountEnabled] Required", "Yes"),
         ("AccountExpirationDate", "3/4/2025 12:00:00 AM"),
         ("AccountExpirationDate", "01.01.2026 00:00:00"),
+        ("userAccountControl", "66050"),
         ("accountExpires", "132000000000000000"),
         ("employeeLeaveDateTime", "2025-06-30T22:00:00Z"),
     ] {
