@@ -100,8 +100,10 @@ impl Sender {
                 self.congestion.restart();
             }
         }
-        if self.segments.back().is_none_or(|last| last.end < end) {
-            while self.segments.pop_back_if(|old| old.start >= start).is_some() {}
+        // Of a last segment that is partly acknowledged, a peer may take the rest, such as its FIN, only by itself.
+        let is_rest = self.theirs.is_some_and(|ack| ack.number == start) && self.segments.len() == 1;
+        if self.segments.back().is_none_or(|last| last.end < end || (is_rest && last.end == end)) {
+            while self.segments.pop_back_if(|old| is_rest || old.start >= start).is_some() {}
             self.segments.push_back(Segment { start, end, packet, state: State::Waiting, is_repeated: first < after });
         }
         None
