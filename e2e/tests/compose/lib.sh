@@ -9,6 +9,7 @@ step() { echo "---- $*"; }
 outside() { DOCKER_HOST=unix:///run/outside.sock nsenter --net=/run/netns/outside "$@"; }
 
 # Prints the logs of all containers of this server's engine, or with `outside`, of the other host's.
+# shellcheck disable=SC2120 # other files pass it
 logs() { for id in $("$@" docker ps --all --quiet); do "$@" docker logs "$id" 2>&1; done; }
 
 fail() {

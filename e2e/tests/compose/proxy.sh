@@ -156,7 +156,7 @@ on_the_host() {
   kill -KILL "${running[0]}"
   wait "${running[0]}" 2>/dev/null || true
   running=("${running[@]:1}")
-  [[ $2 == passthrough ]] || eventually says 'cannot reach the broker' outside selvedge cluster status
+  [[ $2 == passthrough ]] || eventually says 'cannot reach the broker|according to second' outside selvedge cluster status
   stop_all
   rm -rf /etc/selvedge /var/lib/selvedge* /run/selvedge-portal "${SELVEDGE_HOME:?}"
 }

@@ -32,6 +32,12 @@ run(async ({ page, origin, menu, go, field, check, outside, newPage }) => {
   await check('invite-mistake');
   await upload(Buffer.from(table, 'latin1'));
   await check('invite-preview');
+  // A changed column is previewed before anybody is invited.
+  for (const [meaning, cells] of [['Ignored', 0], ['Groups', 50]]) {
+    await page.getByLabel('Groups', { exact: true }).selectOption({ label: meaning });
+    await go('button', 'Invite 60 users');
+    assert.equal(await page.getByRole('cell', { name: 'Sales', exact: true }).count(), cells);
+  }
   // So few rows are saved before the page asks for their progress, so the first attempt is held back.
   await page.route('**/invite/progress', (route) => route.fulfill({ json: { step: 'checking rows', done: 30, total: 60 } }));
   await page.locator('form.fields').evaluate((form) => form.addEventListener('submit', (event) => event.preventDefault(), { once: true }));

@@ -109,11 +109,14 @@ fn a_phone_whose_user_leaves_the_group_still_resolves_public_names() {
     let Some(office) = Office::open(1, "") else { return };
     let mut phone = office.signed_in("ann", "pixel", 2);
     let session = office.session(&phone);
+    let shop = session.peer_addr().unwrap();
     office.deployment.apply_lines("{kind: Group, name: others, users: [eve@test.example]}");
     office.deployment.ok(&["phone", "enable", "--group", "others", "--all-applications", "--endpoint", ENDPOINT]);
     assert_cut(session, "the change of groups");
     phone.disconnect();
     phone.connect(&office.deployment.path("pixel.conf"));
     wait("a public name", || phone.resolve("www.example") == PUBLIC.parse().ok());
-    assert_eq!(phone.resolve("shop.internal"), None);
+    // The portal still has the answer for `shop.internal`.
+    assert_eq!(phone.resolve("wiki.internal"), None);
+    assert!(phone.within(|| shop::exchange(shop)).is_err());
 }
