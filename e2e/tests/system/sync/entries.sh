@@ -42,6 +42,16 @@ fill_slapd() {
   } | as_admin ldapadd -e relax >/dev/null
 }
 
+fill_dirsrv() {
+  {
+    printf 'dn: %s\nobjectClass: domain\naci: %s\n\n' $base '(targetattr="*")(version 3.0; acl "read"; allow (read, search) userdn="ldap:///all";)'
+    entry ou=staff 'objectClass: organizationalUnit'
+    entry cn=reader 'objectClass: person' 'sn: -' "userPassword: $(cat password)"
+    for name in ann bob; do entry cn=$name,ou=staff 'objectClass: inetOrgPerson' 'sn: -' "uid: $name@test.example"; done
+    entry cn=sales,ou=staff 'objectClass: groupOfNames' "member: cn=ann,ou=staff,$base"
+  } | LDAPTLS_REQCERT=never as_admin ldapadd >/dev/null
+}
+
 fill_samba() {
   secret="unicodePwd:: $(printf '"%s"' "$(cat password)" | iconv -t UTF-16LE | base64)"
   {

@@ -181,6 +181,20 @@ fn a_wrong_password_is_not_repeated_and_a_corrected_one_is_tried_at_once() {
     wait("a run", || last_run()["outcome"] == "applied");
 }
 
+#[test]
+#[ignore = "interop"]
+fn directory_server_389_is_trusted_by_its_own_certificate_and_needs_no_uuids() {
+    const NAME: &str = "sync::ldap::directory_server_389_is_trusted_by_its_own_certificate_and_needs_no_uuids";
+    let Some(office) = Office::start(NAME, "dirsrv") else { return };
+    let change = |script: &str| office.change(&format!("export LDAPTLS_REQCERT=never; {script}"));
+    let ann = change("as_admin ldapsearch -LLL -b cn=ann,ou=staff,$base nsUniqueId entryUUID");
+    assert!(!ann.contains("entryUUID") && ann.contains(office.user("ann")["externalId"].as_str().unwrap()), "{ann}");
+    assert_eq!(office.member_count("sales"), 1);
+    change("replace cn=ann,ou=staff nsAccountLock true");
+    office.sync(SETTINGS, APPLIED);
+    assert_eq!(office.user("ann")["active"], false);
+}
+
 /// Ann's ssh session outlives the renaming and moving of her and her group, and ends when she is disabled.
 fn rename_then_disable(office: &mut Office, user_name: &str, group_name: &str, disabled: &str) {
     let ann = office.user("ann");

@@ -29,7 +29,7 @@ pub struct Office {
 }
 
 impl Office {
-    /// Starts and fills `slapd` or `samba`, and synchronises once. Returns none outside the test's namespaces.
+    /// Starts and fills `slapd`, `samba` or `dirsrv`, and synchronises once. Returns none outside the test's namespaces.
     pub fn start(test: &str, server: &str) -> Option<Self> {
         let root = tool(server).with_file_name("root");
         is_inside(test).then_some(())?;
@@ -45,6 +45,10 @@ impl Office {
         if server == "samba" {
             // A deadline of its own, because provisioning is slow on a busy machine.
             wait("provisioning", || fs::exists("/mnt/dc/private/dns_update_list").unwrap());
+        }
+        if server == "dirsrv" {
+            // It also listens while it is being set up.
+            wait("the instance", || deployment.path("dirsrv-created").exists());
         }
         wait(server, || TcpStream::connect("127.0.0.1:636").is_ok());
         let pin = deployment.json(&["context", "list", "--json"])["contexts"][0]["pin"].clone();

@@ -2,7 +2,7 @@
 # Runs a directory server for dc=test,dc=example on 127.0.0.1, with its files in the current directory.
 # Only for a test's namespaces, with the server's files mounted over /usr.
 #
-#   server.sh slapd|samba
+#   server.sh slapd|samba|dirsrv
 #
 # TOOL_ROOT has its unpacked packages. The administrator's password is in `password`, its CA in `ldap-ca.pem`.
 set -eu
@@ -20,6 +20,34 @@ if [ "$1" = samba ]; then
     --option='vfs objects=dfs_samba4 acl_xattr xattr_tdb'
   exec samba --foreground --debug-stdout --model=single --configfile=/mnt/dc/etc/smb.conf \
     --option="tls keyfile=$PWD/ldap.key" --option="tls certfile=$PWD/ldap.pem" --option="tls cafile=$PWD/ldap-ca.pem"
+fi
+
+if [ "$1" = dirsrv ]; then
+  for directory in /run /var/lib /var/log /dev/shm; do mount -t tmpfs none "$directory"; done
+  mkdir /run/etc /run/work /run/lock
+  mount -t overlay none -o "lowerdir=$TOOL_ROOT/etc:/etc,upperdir=/run/etc,workdir=/run/work" /etc
+  sed 's/^with_systemd.*/with_systemd = 0/' /usr/share/dirsrv/inf/defaults.inf >defaults.inf
+  mount --bind defaults.inf /usr/share/dirsrv/inf/defaults.inf
+  cat >dirsrv.inf <<END
+[general]
+full_machine_name = localhost
+selinux = False
+start = False
+[slapd]
+user = root
+group = root
+root_dn = cn=Administrator,cn=Users,dc=test,dc=example
+root_password = $(cat password)
+[backend-test]
+suffix = dc=test,dc=example
+END
+  dscreate from-file dirsrv.inf
+  # Its own certificate, which is not for 127.0.0.1.
+  certutil -L -d /etc/dirsrv/slapd-localhost -n Server-Cert -a >ldap-ca.pem
+  # As in releases before 2.0, and for entries that are older than the plug-in.
+  sed -i '/^dn: cn=entryuuid,cn=plugins/I,/^$/s/^\(nsslapd-pluginEnabled:\) on/\1 off/I' /etc/dirsrv/slapd-localhost/dse.ldif
+  touch dirsrv-created
+  exec ns-slapd -D /etc/dirsrv/slapd-localhost -d 16384
 fi
 
 mkdir /mnt/slapd
