@@ -26,6 +26,9 @@ if [ "$1" = dirsrv ]; then
   for directory in /run /var/lib /var/log /dev/shm; do mount -t tmpfs none "$directory"; done
   mkdir /run/etc /run/work /run/lock
   mount -t overlay none -o "lowerdir=$TOOL_ROOT/etc:/etc,upperdir=/run/etc,workdir=/run/work" /etc
+  # The server changes the mode of /dev/null, so it gets one of its own.
+  mknod -m 666 /run/null c 1 3
+  mount --bind /run/null /dev/null
   sed 's/^with_systemd.*/with_systemd = 0/' /usr/share/dirsrv/inf/defaults.inf >defaults.inf
   mount --bind defaults.inf /usr/share/dirsrv/inf/defaults.inf
   cat >dirsrv.inf <<END
