@@ -20,6 +20,11 @@ provision office 1.0.0
 enrol office connector office '--allow 198.51.100.1'
 add_laptop laptop 1.0.0
 has_access laptop
+# apt refuses all work while a dependency of any package is missing.
+printf '%s\n' 'Package: unrelated' 'Version: 1' 'Architecture: all' 'Maintainer: nobody' 'Description: broken' 'Depends: missing' |
+  install -Dm 644 /dev/stdin unrelated/DEBIAN/control
+dpkg-deb --build unrelated office/root/unrelated.deb >/dev/null
+must office 'sudo dpkg --force-depends --install /unrelated.deb'
 for version in 0.9.0 1.1.0 1.2.0 1.3.0 2.0.0; do publish $version; done
 ip netns exec access node -e 'require("http").createServer((request, answer) =>
   request.on("end", () => answer.end()).pipe(process.stdout)).listen(8000, "127.0.0.1")' >alerts.log &
@@ -106,6 +111,18 @@ start_trial
 power_cycle office
 eventually interrupted shown office
 survives 'a power cut during the switch'
+
+# Only the new build finds the application unreachable.
+apply <<<"{kind: Segment, name: build, hosts: [build.internal], tcp: ['22'], connector_groups: [office]}"
+eventually build.internal:22 cat "office/root$inbox/reached"
+configure_updates office 'stable_s = 30' 'ready_timeout_s = 30'
+start
+eventually '2.0.0 updating' shown office
+block 'tcp dport 22 reject with tcp reset'
+eventually 'selvedge 1.0.0' on office 'selvedge --version'
+unblock
+eventually 'cannot reach 1 of the 1 destinations' shown office
+survives 'a build that reaches no application'
 
 # The installer waits at this gate until the broker is out of reach.
 gate=office/root/etc/systemd/system/selvedge-update.service.d/gate.conf
