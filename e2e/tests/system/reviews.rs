@@ -26,6 +26,9 @@ fn sessions_are_counted_once_and_a_deleted_leaver_is_reviewed() {
         let denied = wait_for("all brokers' records", || Some(query()).filter(|ran| ran.status.success()));
         let denied = String::from_utf8_lossy(&denied.stdout);
         assert_eq!(denied.matches("none.internal").count(), 1, "{denied}");
+        // Attempts before the connector has attached have the same kind of record, but count as failures.
+        let denied =
+            Vec::from_iter(denied.lines().filter(|line| !line.contains(r#""reason":"unavailable""#))).join("\n");
         for (args, denials) in [
             (["--period", "month"], denied.lines().count()),
             (["--user", ANN], denied.lines().count()),
