@@ -2,6 +2,8 @@
 //!
 //! **Invariant:** a merge drops no group or end date, and is refused while a rule names only the local user.
 
+use std::collections::HashMap;
+
 use super::local::conflict;
 use super::{end_date, local_group, user};
 use crate::command::{GroupChanges, SetEndDate};
@@ -10,6 +12,9 @@ use crate::end_date::is_later;
 use crate::rows::{Account, AdminRole, Delegation, Directory, Policy, User};
 use crate::state::{Shared, Table};
 use crate::{Id, Rejected, State};
+
+/// Addresses have no index, so only this many users are searched for them.
+const ADDRESS_SEARCH_USERS_MAX: usize = 100_000;
 
 /// Gives the groups and end dates of `local` to a directory's user, and deletes `local`.
 pub(crate) fn merge(draft: &mut Draft, local: User, into: Id) -> Result<(), Rejected> {
@@ -75,13 +80,9 @@ fn check(state: &State, local: &User, twin: &User) -> Result<(), Rejected> {
 }
 
 impl State {
-    /// The users of other directories who have a local user's name, or are called `ann` and have the address that is
-    /// that name, such as `ann@example.com`.
+    /// The users of other directories whose name or address is a local user's name.
     pub fn twins_of(&self, local: &User) -> Vec<User> {
-        let named = |name: &str| self.all_named(Table::User, name).into_iter().filter_map(|id| self.by_id::<User>(id));
-        let has_address = |user: &User| user.email().is_some_and(|it| it.eq_ignore_ascii_case(&local.user_name));
-        let short = local.user_name.split_once('@').into_iter().flat_map(|(short, _)| named(short)).filter(has_address);
-        named(&local.user_name).chain(short).filter(|user| user.directory != local.directory).collect()
+        self.pair_with_twins(vec![local.clone()]).pop().map(|(_, twins)| twins).unwrap_or_default()
     }
 
     /// The enabled local users who have a twin, each with the first.
@@ -91,6 +92,36 @@ impl State {
         };
         // A user with an external ID is offboarded by the provider of the local directory.
         let users = self.rows_of::<User>(local.id(), 0).filter(|user| user.is_enabled() && user.external_id.is_empty());
-        users.filter_map(|user| self.twins_of(&user).into_iter().next().map(|twin| (user, twin))).collect()
+        let pairs = self.pair_with_twins(users.collect()).into_iter();
+        pairs.filter_map(|(user, twins)| Some((user, twins.into_iter().next()?))).collect()
+    }
+
+    fn pair_with_twins(&self, locals: Vec<User>) -> Vec<(User, Vec<User>)> {
+        let home = locals.first().and_then(|user| user.directory);
+        let addresses = locals.iter().filter(|user| user.user_name.contains('@'));
+        let mut by_address: HashMap<String, Vec<User>> =
+            addresses.map(|user| (user.user_name.to_lowercase(), Vec::new())).collect();
+        let others = self.directory_ids().filter(|id| Some(*id) != home && !by_address.is_empty());
+        for user in
+            Vec::from_iter(others).into_iter().flat_map(|id| self.rows_of::<User>(id, 0)).take(ADDRESS_SEARCH_USERS_MAX)
+        {
+            // Much faster than parsing everybody's attributes.
+            let mut texts = user.attributes.split('"').filter(|text| text.contains('@'));
+            if texts.any(|text| by_address.contains_key(&text.trim().to_lowercase()))
+                && let Some(twins) = user.email().and_then(|address| by_address.get_mut(&address.to_lowercase()))
+            {
+                twins.push(user);
+            }
+        }
+        let pair = |local: User| {
+            let named = self.all_named(Table::User, &local.user_name).into_iter();
+            let mut twins = Vec::from_iter(named.filter_map(|id| self.by_id::<User>(id)));
+            twins.retain(|twin| twin.directory != home);
+            let mut addressed = by_address.remove(&local.user_name.to_lowercase()).unwrap_or_default();
+            addressed.retain(|user| twins.iter().all(|twin| twin.id != user.id));
+            twins.extend(addressed);
+            (local, twins)
+        };
+        locals.into_iter().map(pair).collect()
     }
 }

@@ -13,7 +13,7 @@ fn provision(replica: &mut Replica, name: &str, address: &str) -> Id {
 fn twins_have_the_same_name_or_address() {
     let mut replica = Replica::new();
     let [ann, bob, _] = ["ann@a.test", "bob@a.test", "cy@a.test"].map(|name| member(&mut replica, name, &[], false).id);
-    let twins = [("Ann@a.test", "lee@a.test"), ("bob", "Bob@a.test"), ("cy", "cy@b.test")]
+    let twins = [("Ann@a.test", "lee@a.test"), ("rlee", "Bob@a.test"), ("cy", "cy@b.test")]
         .map(|(name, address)| provision(&mut replica, name, address));
     let found = Vec::from_iter(replica.state.twins().iter().map(|(local, twin)| (local.id(), twin.id())));
     assert_eq!(found, [(ann, twins[0]), (bob, twins[1])]);
