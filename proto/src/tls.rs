@@ -11,6 +11,7 @@
 mod own;
 #[cfg(test)]
 mod tests;
+mod trusted;
 mod unverified;
 mod verifier;
 
@@ -30,6 +31,7 @@ use own::NamedOrPinned;
 pub use own::{
     Identity, Renewable, Shown, csr, csr_knowing, known_authority, new_key_and_csr, new_key_and_csr_knowing, stored_key,
 };
+pub use trusted::Trusted;
 pub use unverified::unverified_client;
 pub(crate) use verifier::is_about_time;
 use verifier::{KindVerifier, PinVerifier, Port};

@@ -3,24 +3,18 @@
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
+use selvedge_proto::tls::Trusted;
 
-/// The authorities in `ca` (PEM), or those of this machine if it is empty.
+/// Trusts the certificates in `ca` (PEM), or the authorities of this machine if it is empty.
 ///
 /// **Errors** with the reason, to follow the name of the setting.
-pub fn roots(ca: &str) -> Result<RootCertStore, String> {
+pub fn trusted(ca: &str) -> Result<Trusted, String> {
+    if !ca.is_empty() {
+        return Trusted::listed(certificates(ca)?).map_err(|error| format!("cannot be used: {error}"));
+    }
     let mut roots = RootCertStore::empty();
-    if ca.is_empty() {
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        return if roots.is_empty() {
-            Err("is required: the broker's machine has no trusted CA certificates".to_owned())
-        } else {
-            Ok(roots)
-        };
-    }
-    for certificate in certificates(ca)? {
-        roots.add(certificate).map_err(|error| format!("cannot be used: {error}"))?;
-    }
-    Ok(roots)
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    Trusted::roots(roots).map_err(|_| "is required: the broker's machine has no trusted CA certificates".to_owned())
 }
 
 /// Reads PEM certificates.

@@ -41,14 +41,18 @@ impl MailServer {
     pub fn with_tls(tls: Option<&'static str>) -> Self {
         let [address] = free_ports();
         let dir = tempfile::tempdir().expect("a directory");
-        let own = rcgen::generate_simple_self_signed(vec![address.ip().to_string()]).expect("a certificate");
+        // Marked as a CA, as `openssl req -x509` does.
+        let mut settings = rcgen::CertificateParams::new([address.ip().to_string()]).expect("a valid name");
+        settings.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        let key = rcgen::KeyPair::generate().expect("a key");
+        let own = settings.self_signed(&key).expect("a certificate").pem();
         let write = |name: &str, text: String| {
             let path = dir.path().join(name);
             std::fs::write(&path, text).expect("a file");
             path
         };
-        write("server.pem", format!("{}{}", own.cert.pem(), own.signing_key.serialize_pem()));
-        let certificate = write("ca.pem", own.cert.pem());
+        write("server.pem", format!("{own}{}", key.serialize_pem()));
+        let certificate = write("ca.pem", own);
         let file = write("mails.jsonl", String::new());
         let server = Self { address, file, certificate, tls, process: Mutex::default(), dir };
         server.restart();

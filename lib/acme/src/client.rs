@@ -23,16 +23,15 @@ pub(crate) struct Client(ClientConfig);
 
 impl Client {
     pub(crate) fn new(settings: &Settings) -> Result<Self, Failure> {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(match &settings.ca {
-            Some(path) => {
-                CertificateDer::pem_slice_iter(text_file::read(path)?.as_bytes()).collect::<Result<_, _>>()?
-            }
-            None => rustls_native_certs::load_native_certs().certs,
-        });
-        let config =
-            ClientConfig::builder_with_provider(tls::provider().clone()).with_safe_default_protocol_versions()?;
-        Ok(Self(config.with_root_certificates(roots).with_no_client_auth()))
+        let trusted = if let Some(path) = &settings.ca {
+            let text = text_file::read(path)?;
+            tls::Trusted::listed(CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<_, _>>()?)
+        } else {
+            let mut roots = RootCertStore::empty();
+            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+            tls::Trusted::roots(roots)
+        };
+        Ok(Self(trusted?.client()))
     }
 
     /// Fetches JSON that needs no account, with the response's `Retry-After`.

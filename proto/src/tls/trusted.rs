@@ -1,56 +1,57 @@
-//! The certificates that verify a server: its certificate authority (CA), or its own.
+//! Verifies somebody else's server with listed certificates: that of its certificate authority (CA), or its own.
 
-use std::io;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
-use selvedge_proto::{certificate_file, tls};
-
-/// A CA file is unreadable or invalid.
-#[derive(Debug, thiserror::Error)]
-#[error("cannot read `ca` from `{}`: {cause}", .path.display())]
-pub struct Error {
-    path: PathBuf,
-    cause: io::Error,
-}
-
-/// TLS that trusts only the certificates in a file or, without one, the machine's CAs.
-pub(crate) fn client_config(ca: Option<&Path>) -> Result<ClientConfig, Error> {
-    let builder = ClientConfig::builder_with_provider(tls::provider().clone()).with_safe_default_protocol_versions();
-    let builder = builder.expect("the provider has cipher suites for the default versions");
-    let Some(path) = ca else {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        return Ok(builder.with_root_certificates(roots).with_no_client_auth());
-    };
-    let verifier = Verifier::load(path).map_err(|cause| Error { path: path.to_owned(), cause })?;
-    Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth())
-}
 
 /// Also accepts a server that presents one of the listed certificates itself, whatever its names and constraints.
 #[derive(Debug)]
-struct Verifier {
+pub struct Trusted {
     listed: Vec<CertificateDer<'static>>,
     chains: Arc<WebPkiServerVerifier>,
+    name: Option<ServerName<'static>>,
 }
 
-impl Verifier {
-    fn load(path: &Path) -> io::Result<Self> {
-        let listed = certificate_file::parse(&std::fs::read(path)?).map_err(io::Error::other)?;
+impl Trusted {
+    /// Trusts only these certificates.
+    pub fn listed(listed: Vec<CertificateDer<'static>>) -> Result<Self, rustls::Error> {
         let mut roots = RootCertStore::empty();
         for certificate in &listed {
-            roots.add(certificate.clone()).map_err(io::Error::other)?;
+            roots.add(certificate.clone())?;
         }
-        let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), tls::provider().clone());
-        Ok(Self { listed, chains: chains.build().map_err(io::Error::other)? })
+        Ok(Self { listed, ..Self::roots(roots)? })
+    }
+
+    /// Trusts these CAs. Fails if there are none.
+    pub fn roots(roots: RootCertStore) -> Result<Self, rustls::Error> {
+        let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), super::provider().clone()).build();
+        let chains = chains.map_err(|error| rustls::Error::General(error.to_string()))?;
+        Ok(Self { listed: Vec::new(), chains, name: None })
+    }
+
+    /// Expects this name in the certificate, if there is one, instead of the name that was dialled. Also in a listed one.
+    #[must_use]
+    pub fn named(self, name: Option<ServerName<'static>>) -> Self {
+        Self { name, ..self }
+    }
+
+    /// TLS 1.2 and 1.3 with this verifier, up to the choice of a client certificate.
+    pub fn builder(self) -> rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert> {
+        let builder = ClientConfig::builder_with_provider(super::provider().clone());
+        let builder = builder.with_safe_default_protocol_versions().expect("the provider has their cipher suites");
+        builder.dangerous().with_custom_certificate_verifier(Arc::new(self))
+    }
+
+    /// The same without a client certificate.
+    pub fn client(self) -> ClientConfig {
+        self.builder().with_no_client_auth()
     }
 }
 
-impl ServerCertVerifier for Verifier {
+impl ServerCertVerifier for Trusted {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -60,12 +61,17 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         use CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
-        match self.chains.verify_server_cert(leaf, intermediates, name, ocsp, now) {
+        match self.chains.verify_server_cert(leaf, intermediates, self.name.as_ref().unwrap_or(name), ocsp, now) {
             // The dates are checked before anything else.
             outdated @ Err(rustls::Error::InvalidCertificate(
                 Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. },
             )) => outdated,
-            Err(_) if self.listed.iter().any(|listed| listed[..] == leaf[..]) => Ok(ServerCertVerified::assertion()),
+            Err(_) if self.listed.iter().any(|listed| listed[..] == leaf[..]) => {
+                if let Some(name) = &self.name {
+                    rustls::client::verify_server_name(&leaf.try_into()?, name)?;
+                }
+                Ok(ServerCertVerified::assertion())
+            }
             verdict => verdict,
         }
     }
@@ -108,9 +114,10 @@ mod tests {
                 "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=ldap -keyout key -out";
             let made = Command::new("openssl").args(options.split(' ')).arg(name).current_dir(&dir).output().unwrap();
             assert!(made.status.success(), "{made:?}");
-            Verifier::load(&dir.path().join(name)).unwrap()
+            let listed = crate::certificate_file::parse(&std::fs::read(dir.path().join(name)).unwrap());
+            Trusted::listed(listed.unwrap()).unwrap()
         });
-        let accepts = |server: &Verifier, days: u64| {
+        let accepts = |server: &Trusted, days: u64| {
             let now = UnixTime::since_unix_epoch(Duration::from_secs(UnixTime::now().as_secs() + days * 86_400));
             own.verify_server_cert(&server.listed[0], &[], &"dc1.test".try_into().unwrap(), &[], now).is_ok()
         };

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::tls_name::{AtHost, VerifiedAs};
+use super::tls_name::AtHost;
 use super::{Error, guard};
 
 /// Time limit for connecting, for the TLS handshake, and for each write.
@@ -54,13 +54,8 @@ impl Dialer {
             return Ok(Self { tls: None, name });
         }
         let wrong = |field: &str, why: String| Error::Settings(format!("`{field}` {why}"));
-        let roots = authorities::roots(&receiver.tls_ca).map_err(|why| wrong("tls_ca", why))?;
-        let config = match &name {
-            Some(name) => {
-                ClientConfig::builder().dangerous().with_custom_certificate_verifier(VerifiedAs::new(name, roots)?)
-            }
-            None => ClientConfig::builder().with_root_certificates(roots),
-        };
+        let trusted = authorities::trusted(&receiver.tls_ca).map_err(|why| wrong("tls_ca", why))?;
+        let config = trusted.named(name.clone()).builder();
         let config = match (receiver.tls_certificate.as_str(), key) {
             ("", None) => config.with_no_client_auth(),
             ("", _) => return Err(Error::settings("`tls_key` is set without `tls_certificate`")),

@@ -54,8 +54,7 @@ impl Reply {
 impl Http {
     /// `ca` is the PEM certificate of the provider's certification authority; empty for those of this machine.
     pub(crate) fn new(ca: &str, allow_private: bool) -> Result<Self, Error> {
-        let roots = authorities::roots(ca).map_err(|why| Error::Settings(format!("`ca` {why}")))?;
-        let tls = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+        let tls = authorities::trusted(ca).map_err(|why| Error::Settings(format!("`ca` {why}")))?.client();
         let client = build(http_client::direct(tls.clone()).dns_resolver(Guarded { allow_private }))?;
         Ok(Self { client, tls, allow_private, proxy_names: Vec::new() })
     }

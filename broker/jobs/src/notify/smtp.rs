@@ -10,16 +10,18 @@ use lettre::Address;
 use lettre::message::Mailbox;
 use lettre::transport::smtp::Error as SmtpError;
 use lettre::transport::smtp::authentication::{Credentials, Mechanism};
-use lettre::transport::smtp::client::{AsyncSmtpConnection, Certificate, CertificateStore, TlsParameters};
+use lettre::transport::smtp::client::{AsyncSmtpConnection, CertificateStore, TlsParameters};
 use lettre::transport::smtp::commands::{Data, Mail, Rcpt, Rset};
 use lettre::transport::smtp::extension::{ClientId, Extension, MailParameter};
 use reqwest::Url;
-use rustls::pki_types::ServerName;
+use rustls::client::danger::ServerCertVerifier as _;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use selvedge_broker_audit::clipped;
 use selvedge_broker_core::authorities;
 use selvedge_domain::printable;
 use selvedge_domain::spec::{Channel, MailTls, SecretText};
 use selvedge_proto::cause;
+use selvedge_proto::tls::Trusted;
 use tokio::time::timeout;
 
 use super::destination::is_loopback;
@@ -55,6 +57,8 @@ pub struct MailServer {
     host: String,
     port: u16,
     tls: Option<TlsParameters>,
+    /// With `tls_ca`. `lettre` takes no verifier, so it checks only the handshake, and this checks the certificate.
+    trusted: Option<Trusted>,
     is_tls_implicit: bool,
     credentials: Option<Credentials>,
     from: Mailbox,
@@ -79,6 +83,9 @@ impl MailServer {
             host: host.to_owned(),
             port,
             tls: tls_parameters(channel, host)?,
+            trusted: (!channel.tls_ca.is_empty())
+                .then(|| authorities::trusted(&channel.tls_ca).map_err(|why| Error::setting("tls_ca", why)))
+                .transpose()?,
             is_tls_implicit: matches!(
                 (channel.tls(), port),
                 (MailTls::Implicit, _) | (MailTls::Auto, IMPLICIT_TLS_PORT)
@@ -128,6 +135,10 @@ impl MailServer {
                     .map_err(failed)?;
             if let Some(tls) = starttls {
                 smtp.starttls(tls, &hello).await.map_err(failed)?;
+            }
+            if let Some(trusted) = &self.trusted {
+                let chain = smtp.certificate_chain().map_err(failed)?;
+                verify(trusted, &self.host, chain).map_err(|error| Error::Connect(cause::describe(&error)))?;
             }
             Ok::<_, Error>(smtp)
         };
@@ -206,11 +217,16 @@ fn tls_parameters(channel: &Channel, host: &str) -> Result<Option<TlsParameters>
     let mut tls = TlsParameters::builder(host.to_owned());
     if has_own_ca {
         tls = tls.certificate_store(CertificateStore::None);
-        for certificate in authorities::certificates(&channel.tls_ca).map_err(|why| Error::setting("tls_ca", why))? {
-            tls = tls.add_root_certificate(Certificate::from_der(certificate.to_vec()).map_err(unusable)?);
-        }
+        tls = tls.dangerous_accept_invalid_certs(true).dangerous_accept_invalid_hostnames(true);
     }
     tls.build_rustls().map(Some).map_err(unusable)
+}
+
+fn verify(trusted: &Trusted, host: &str, chain: Vec<Vec<u8>>) -> Result<(), rustls::Error> {
+    let chain = Vec::from_iter(chain.into_iter().map(CertificateDer::from));
+    let (leaf, intermediates) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
+    let name = ServerName::try_from(host).map_err(|_| rustls::Error::UnsupportedNameType)?;
+    trusted.verify_server_cert(leaf, intermediates, &name, &[], UnixTime::now()).map(drop)
 }
 
 fn credentials(channel: &Channel, host: &str, password: Option<&str>) -> Result<Option<Credentials>, Error> {

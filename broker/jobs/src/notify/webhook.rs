@@ -4,11 +4,11 @@ use std::io;
 use std::net::SocketAddr;
 
 use reqwest::Url;
-use rustls::{ClientConfig, RootCertStore};
 use selvedge_broker_audit::chat;
 use selvedge_broker_core::authorities;
 use selvedge_domain::spec::{Channel, ChannelType};
 use selvedge_proto::outbound::{self, Proxy};
+use selvedge_proto::tls::Trusted;
 use selvedge_proto::{cause, http_client};
 
 use super::destination::is_loopback;
@@ -20,7 +20,7 @@ pub struct Webhook {
     host: String,
     port: u16,
     /// None for `http://`.
-    roots: Option<RootCertStore>,
+    tls: Option<Trusted>,
 }
 
 impl Webhook {
@@ -29,27 +29,24 @@ impl Webhook {
         let url = Url::parse(url.trim()).map_err(|_| invalid())?;
         let (host, port) = url.host_str().zip(url.port_or_known_default()).ok_or_else(invalid)?;
         guard::check_host("url", host)?;
-        let roots = match url.scheme() {
-            "https" => Some(authorities::roots(&channel.tls_ca).map_err(|why| Error::setting("tls_ca", why))?),
+        let tls = match url.scheme() {
+            "https" => Some(authorities::trusted(&channel.tls_ca).map_err(|why| Error::setting("tls_ca", why))?),
             "http" if is_loopback(host) => None,
             _ => return Err(invalid()),
         };
         let host = host.to_owned();
-        Ok(Self { channel_type: channel.channel_type(), url, host, port, roots })
+        Ok(Self { channel_type: channel.channel_type(), url, host, port, tls })
     }
 
     /// Follows no redirect, and does not read the response's body: it may come from any server that a broker can reach.
     pub(super) async fn send(self, message: &Message, proxy_names: &[String]) -> Result<(), Error> {
-        let Self { channel_type, url, host, port, roots } = self;
+        let Self { channel_type, url, host, port, tls } = self;
         let (proxy, addresses) = route(&host, port, proxy_names).await?;
-        let client = match roots {
-            Some(roots) => {
-                let tls = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
-                match proxy {
-                    Some(proxy) => proxy.apply(http_client::direct(tls)).map_err(failure)?,
-                    None => http_client::direct(tls),
-                }
-            }
+        let client = match tls.map(|trusted| http_client::direct(trusted.client())) {
+            Some(client) => match proxy {
+                Some(proxy) => proxy.apply(client).map_err(failure)?,
+                None => client,
+            },
             None => http_client::plain(),
         };
         let client = client.resolve_to_addrs(&host, &addresses).http1_only().build().map_err(failure)?;

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use reqwest::{Response, StatusCode, Url, header};
-use rustls::ClientConfig;
 use selvedge_broker_core::authorities;
 use selvedge_proto::http_client;
 use selvedge_update::{Chunks, Version};
@@ -69,8 +68,8 @@ impl SourceUrl {
             other => io::Error::other(other),
         })?;
         let mut client = if url.scheme() == "https" {
-            let roots = authorities::roots("").map_err(|_| io::Error::other("no trusted CA certificates"))?;
-            http_client::direct(ClientConfig::builder().with_root_certificates(roots).with_no_client_auth())
+            let trusted = authorities::trusted("").map_err(|_| io::Error::other("no trusted CA certificates"))?;
+            http_client::direct(trusted.client())
         } else {
             http_client::plain()
         };
