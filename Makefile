@@ -97,9 +97,9 @@ bench-audit: ## Measure the delivery of audit records against rsyslog
 	@scripts/bootstrap
 	@scripts/bench bench-audit
 
-bench-client: ## Measure what `client up` costs a machine's programs; needs root
+bench-client: ## Measure what `client up` costs a machine's programs; ARGS=--exit measures only an exit; needs root
 	@scripts/bootstrap
-	@scripts/bench bench-client
+	@scripts/bench bench-client $(ARGS)
 
 bench-cluster: ## Measure the replicated log against etcd; ARGS="--only commits" runs a part, ARGS=--help shows all options
 	@scripts/bootstrap

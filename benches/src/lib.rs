@@ -1,6 +1,7 @@
 //! What the benchmark programs share, and the parts of them that have tests.
 
 pub mod datacentre;
+pub mod line;
 pub mod load;
 pub mod machine;
 pub mod source;

@@ -35,7 +35,7 @@ pub fn start(program: &Path, machines: [(&str, &str); 2]) -> anyhow::Result<[Pro
         let mut socket = wait_for("wireguard-go", || UnixStream::connect(format!("/run/wireguard/{device}.sock")).ok());
         write!(socket, "set=1\nprivate_key={}\nlisten_port={PORT}\n", PRIVATE_KEYS[own])?;
         write!(socket, "public_key={}\nendpoint={}:{PORT}\n", PUBLIC_KEYS[other], machines[other].1)?;
-        write!(socket, "allowed_ip={}/32\n\n", INSIDE[other])?;
+        write!(socket, "allowed_ip=0.0.0.0/0\n\n")?;
         let mut answer = String::new();
         BufReader::new(socket).read_line(&mut answer)?;
         ensure!(answer == "errno=0\n", "wireguard-go has refused its configuration: {answer}");

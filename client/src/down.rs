@@ -49,7 +49,9 @@ pub async fn down(profile: &Profile, state_dir: &Path) -> anyhow::Result<String>
     // A client that was killed has left its DNS settings behind.
     let restored = up::restore(profile).await;
     restored.with_context(|| format!("cannot restore the DNS settings (if permission is denied, {ELEVATE})"))?;
+    let was_blocking = up::exit::unblock(profile)?;
     Ok(match restart {
+        None if was_blocking => "the internet is no longer blocked".to_owned(),
         Some(command) => format!("disconnected without signing out; to reconnect, run {command}"),
         None => format!("`client up{}` is not running{}", profile.flag(), profile.hint()),
     })

@@ -187,7 +187,11 @@ impl<R: Fn(Report) + Sync> Served<'_, R> {
                 "private DNS zones have not been received from a broker yet; try again",
             );
         };
-        let mut response = Response::new(Either::Left(pac::file(self.own, &known).into()));
+        let file = match self.client.exit() {
+            Some(_) => pac::with_exit(self.own, &crate::up::exit::direct_hosts(self.client)),
+            None => pac::file(self.own, &known),
+        };
+        let mut response = Response::new(Either::Left(file.into()));
         let headers = [
             (header::CONTENT_TYPE, "application/x-ns-proxy-autoconfig"),
             (header::CACHE_CONTROL, "no-store"),

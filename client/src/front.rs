@@ -38,6 +38,8 @@ pub enum Report {
     Waiting(String),
     /// Programs may not find private names, for this reason.
     Trouble(String),
+    /// Internet traffic goes through an exit, as this text says.
+    Exit(String),
     /// Browsers can load their proxy settings from this URL.
     ProxySettings(String),
     /// The system uses the proxy for private names.

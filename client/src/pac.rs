@@ -39,3 +39,14 @@ pub(super) fn file(proxy: SocketAddr, known: &Zones) -> String {
 "#
     )
 }
+
+/// Writes the file for a proxy with an exit: everything goes through it, except this machine and the sign-in pages.
+pub(super) fn with_exit(proxy: SocketAddr, direct: &[String]) -> String {
+    let direct = json!([direct, &["localhost", "127.0.0.1", "::1"].map(String::from)].concat());
+    format!(
+        r#"function FindProxyForURL(url, host) {{
+  return {direct}.indexOf(host.toLowerCase()) < 0 ? "PROXY {proxy}" : "DIRECT";
+}}
+"#
+    )
+}

@@ -112,7 +112,7 @@ pub(crate) async fn serve(
     }
 }
 
-/// Opens a session if the host is private.
+/// Opens a session if the host is private, or the client has an exit.
 pub(super) async fn open(
     client: &Client,
     caller: Option<&Caller>,
@@ -124,7 +124,9 @@ pub(super) async fn open(
         return caller.open(program, host, port).await;
     }
     let name = Host::parse(host).map_err(|_| Error::no_such_name(host))?;
-    if client.is_private(&name).await? {
+    if client.exit_for(host).await.is_some() {
+        client.through_exit(None).open_for(program, host, port).await
+    } else if client.is_private(&name).await? {
         client.open_for(program, host, port).await
     } else {
         Err(Error::NotPrivate(host.to_owned()))

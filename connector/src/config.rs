@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use selvedge_link::allow::Allow;
+use selvedge_link::block_list::BlockLists;
 use selvedge_link::dial::Via;
 use selvedge_link::dns::upstream;
 use selvedge_link::join;
@@ -35,6 +36,12 @@ pub struct Config {
     /// Networks that may be reached, with optional ports: `10.0.0.0/8`, `127.77.0.0/16:8080-8090`.
     #[serde(default)]
     pub allow: Vec<String>,
+    /// Also reach public addresses, for exits and internet applications.
+    #[serde(default)]
+    pub exit: bool,
+    /// Files with internet names and networks to refuse.
+    #[serde(default)]
+    pub block_lists: Vec<PathBuf>,
     /// Addresses of names that this machine's resolver cannot resolve.
     #[serde(default)]
     pub hosts: BTreeMap<String, IpAddr>,
@@ -107,6 +114,8 @@ pub struct Valid {
     domains: Vec<(String, String)>,
     pub(super) metrics_from: Vec<IpNet>,
     pub(super) allow: Allow,
+    pub(super) exit: bool,
+    pub(super) block_lists: Vec<PathBuf>,
     pub(super) hosts: BTreeMap<Host, IpAddr>,
     pub(super) name_servers: Vec<SocketAddr>,
     pub(super) health: Option<SocketAddr>,
@@ -145,7 +154,10 @@ impl Config {
         let domains = self.domains.iter().map(|(asked, real)| Ok((domain(asked)?, domain(real)?)));
         let mut domains = domains.collect::<Result<Vec<_>, Error>>()?;
         domains.sort_by_key(|(asked, _)| std::cmp::Reverse(asked.len()));
+        BlockLists::check(&self.block_lists).map_err(Error::Config)?;
         Ok(Valid {
+            exit: self.exit,
+            block_lists: self.block_lists,
             domains,
             join: config::join(self.join).map_err(Error::Config)?,
             metrics_from: config::networks("metrics_from", &self.metrics_from).map_err(Error::Config)?,

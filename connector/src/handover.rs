@@ -106,6 +106,8 @@ struct Session {
     /// For the allow list. A socket whose connection has ended no longer knows its peer.
     #[prost(string, optional, tag = "7")]
     address: Option<String>,
+    #[prost(bool, tag = "8")]
+    is_internet: bool,
 }
 
 /// Collects the sessions for the next process.
@@ -138,6 +140,7 @@ impl Successor {
             sockets: sockets.len() as u32,
             used_ms: carrier.used_ms(),
             address: entry.address.get().map(ToString::to_string),
+            is_internet: entry.is_internet.load(std::sync::atomic::Ordering::Acquire),
         };
         let mut passed = self.passed.lock();
         passed.0.push(session);
@@ -226,6 +229,7 @@ fn restore(role: Arc<Role>, saved: Session, sockets: Vec<Socket>) -> Result<(), 
     let (stream, carrier) = resume::restore(saved.stream, saved.used_ms).ok_or(Error::Malformed)?;
     let live = Live { app: App::restore(saved.app, sockets)?, stream, carrier, arrivals };
     let entry = role.enter(held.session, Some(held.clone())).ok_or(Error::Malformed)?;
+    entry.is_internet.store(saved.is_internet, std::sync::atomic::Ordering::Release);
     entry.address.get_or_init(|| address);
     selvedge_proto::spawn(async move {
         let code = held::run(&role, &entry, &held, live, None).await;

@@ -1,6 +1,6 @@
 //! The app connector: dials out to its brokers, and connects their sessions to the applications next to it.
 //!
-//! Invariants: it listens only on a health port, if it is given one; it connects only where its own allow list permits, judged by the address that it
+//! Invariants: it listens only on a health port, if it is given one; it connects only where its own configuration permits, judged by the address that it
 //! connects to; no application byte passes while the lease of the broker that splices the session is expired, except under
 //! an [`offline`] grant.
 
@@ -13,6 +13,7 @@ mod handshake;
 mod health;
 mod held;
 mod instances;
+mod internet;
 pub mod offline;
 mod parked;
 mod probe;
@@ -37,6 +38,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
+use selvedge_link::block_list::BlockLists;
 use selvedge_link::end::End;
 use selvedge_link::enrol::{self, EnrolKind};
 use selvedge_link::os::descriptor_store;
@@ -51,7 +53,7 @@ use selvedge_proto::identity::Kind;
 use selvedge_proto::jobs::{self, Job};
 use selvedge_proto::proxy_protocol;
 use selvedge_proto::tls::{self, Identity};
-use selvedge_types::name::Host;
+use selvedge_types::name::{Host, is_public};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::mpsc;
@@ -121,12 +123,14 @@ async fn serve(service: &Service, config: Valid, inherited: Option<io::Result<Ha
     if end.spiffe.kind() != Kind::Connector {
         return Err(Error::NotAConnector(config.state.display().to_string()));
     }
+    end.is_exit.store(config.exit, Ordering::Release);
+    let block_lists = BlockLists::open(&config.state, &config.block_lists).map_err(Error::Config)?;
     let health = service::listen(config.health).await?;
     let (events, inbox) = mpsc::channel(EVENTS);
     // The control streams outlive the sessions, which depend on them.
     let over = CancellationToken::new();
     let (links, supervisor) = Links::start(end.clone(), config.parked_hops, Some(events), over.clone());
-    let role = Arc::new(Role::new(config, end, links, &service.signals)?);
+    let role = Arc::new(Role::new(config, end, links, block_lists, &service.signals)?);
     info!(name = role.name(), id = %role.end.spiffe, "connector started");
     if let Some(Err(error)) = inherited.map(|inherited| handover::take_over(&role, inherited?)) {
         warn!(%error, "cannot take sessions over from the previous process: resetting them");
@@ -140,13 +144,15 @@ async fn serve(service: &Service, config: Valid, inherited: Option<io::Result<Ha
     let checks = jobs::start(Job::restarting("health-checks", state, |(role, over)| health::run(role, over)));
     let state = (role.clone(), over.clone());
     let grants = jobs::start(Job::restarting("offline-access", state, |(role, over)| offline::run(role, over)));
+    let state = (role.clone(), over.clone());
+    let internet = jobs::start(Job::restarting("internet", state, |(role, over)| internet::run(role, over)));
     let life = async {
         role.end.replaced.run_until_cancelled(service.run(&role, health)).await;
         let is_restart = role.restart.is_cancelled() && !service.signals.stop.is_cancelled();
         role.wind_down(is_restart).await;
         over.cancel();
         // All these tasks end on `over`.
-        let _ = tokio::join!(checks, grants, supervisor);
+        let _ = tokio::join!(checks, grants, internet, supervisor);
         if is_restart && let Err(error) = descriptor_store::put(&handover::collect(&role).await) {
             warn!(%error, "cannot hand sessions over: resetting them");
         }
@@ -166,6 +172,8 @@ struct Entry {
     done: CancellationToken,
     /// The application's address, once it is connected.
     address: Arc<OnceLock<SocketAddr>>,
+    /// It leads to the internet, which `exit` allows too. Set before `address`.
+    is_internet: Arc<AtomicBool>,
     /// Set if it can outlive its hop.
     held: Option<Arc<held::Held>>,
     /// Why it was cut.
@@ -195,6 +203,8 @@ struct Role {
     parked: Parked,
     spares: spares::Spares,
     health: Health,
+    block_lists: Arc<BlockLists>,
+    reserved: internet::Reserved,
     offline: offline::Offline,
     closed_ports: udp::ClosedPorts,
     /// Cancelled once brokers should prefer other connectors.
@@ -214,7 +224,13 @@ struct Role {
 }
 
 impl Role {
-    fn new(config: Valid, end: Arc<End>, links: Arc<Links>, signals: &Signals) -> Result<Self, tls::Error> {
+    fn new(
+        config: Valid,
+        end: Arc<End>,
+        links: Arc<Links>,
+        block_lists: Arc<BlockLists>,
+        signals: &Signals,
+    ) -> Result<Self, tls::Error> {
         let identity = end.identity.load_full();
         let acceptor = acceptor(&identity, &end)?;
         Ok(Self {
@@ -225,6 +241,8 @@ impl Role {
             parked: Parked::new(config.parked_hops),
             spares: spares::Spares::default(),
             health: Health::default(),
+            block_lists,
+            reserved: internet::Reserved::default(),
             offline: offline::Offline::open(&end),
             config: ArcSwap::from_pointee(config),
             end,
@@ -311,7 +329,8 @@ impl Role {
                 Event::Query(query) => {
                     tasks.spawn(query::answer(self.clone(), link, query));
                 }
-                Event::Targets(targets) => {
+                Event::Targets(mut targets) => {
+                    self.reserved.set_hosts(std::mem::take(&mut targets.private_hosts));
                     self.offline.set_wanted(link.broker.node, targets.offline);
                     self.health.take(&link, targets);
                 }
@@ -382,6 +401,12 @@ impl Role {
         checked.inspect_err(|refusal| debug!(%address, %refusal, "refused by the allow list")).is_ok()
     }
 
+    /// Returns true if the configuration allows the address that a session has connected to.
+    fn may_continue(&self, entry: &Entry) -> bool {
+        let is_exit = entry.is_internet.load(Ordering::Acquire) && self.config.load().exit;
+        entry.address.get().is_some_and(|address| (is_exit && is_public(address.ip())) || self.is_allowed(*address))
+    }
+
     /// Returns true if every listed broker has been looked up.
     fn knows_brokers(&self) -> bool {
         let known = self.brokers.load();
@@ -444,7 +469,7 @@ impl Role {
     /// Cuts the sessions that the allow list no longer permits.
     fn cut_disallowed(&self) {
         let mut entries = self.entries();
-        entries.retain(|entry| entry.address.get().is_some_and(|address| !self.is_allowed(*address)));
+        entries.retain(|entry| entry.address.get().is_some() && !self.may_continue(entry));
         entries.iter().for_each(|entry| entry.cut_for(SessionCode::NotAllowed));
         if !entries.is_empty() {
             info!(sessions = entries.len(), "terminated the sessions that `allow` no longer permits");

@@ -46,6 +46,8 @@ async fn existence(role: &Role, name: &str) -> QueryAnswer {
 
 async fn look_up(role: &Role, query: &Query) -> Option<QueryAnswer> {
     match query.r#type() {
+        _ if !query.exit.is_empty() => super::internet::resolve(role, query).await,
+        _ if query.checks_block_lists => super::internet::check_block_lists(role, query).await,
         RecordType::A => Some(existence(role, &query.name).await),
         RecordType::Cname => canonical(role, &query.name).await,
         RecordType::Reverse => reverse(role, &query.name).await,
@@ -106,7 +108,7 @@ async fn records_of(role: &Role, name: &str, kind: rr::RecordType) -> Option<Que
 }
 
 /// Queries the private network's DNS servers; none if they fail.
-async fn ask(role: &Role, name: &str, kind: rr::RecordType) -> Option<(QueryOutcome, Message)> {
+pub(super) async fn ask(role: &Role, name: &str, kind: rr::RecordType) -> Option<(QueryOutcome, Message)> {
     let mut servers = role.config.load().name_servers.clone();
     if servers.is_empty() {
         servers = tokio::task::spawn_blocking(os::name_servers).await.ok()?;

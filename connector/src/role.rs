@@ -27,6 +27,7 @@ impl service::Role for Role {
         let mut fixed = NeedsRestart::default();
         fixed.keep("state", &mut new.state, &old.state);
         fixed.keep("join", &mut new.join, &old.join);
+        fixed.keep("exit", &mut new.exit, &old.exit);
         fixed.keep("health", &mut new.health, &old.health);
         fixed.keep("via", &mut new.via, &old.via);
         fixed.keep("parked_hops", &mut new.parked_hops, &old.parked_hops);

@@ -26,7 +26,7 @@ use super::app::App;
 use super::handshake::{Hop, accept};
 use super::held::{self, Arrival, Held, Live};
 use super::upstream::Upstream;
-use super::{Entry, Role, instances, parked, reports, session_id, spares};
+use super::{Entry, Role, instances, internet, parked, reports, session_id, spares};
 
 /// Longest time for opening the application and the hop, whatever deadline the broker sets.
 const READY_MAX: Duration = Duration::from_secs(2);
@@ -204,7 +204,7 @@ pub(super) struct Request {
     lease_left_ms: u64,
     ready: Duration,
     pub(super) idle: Option<Duration>,
-    is_on_internet: bool,
+    internet: Option<internet::Destination>,
     /// The networks that the host must resolve to; any if empty.
     confined_to: Vec<IpNet>,
     /// Names that the broker wants compared with the address of the application.
@@ -240,7 +240,12 @@ impl Request {
             lease_left_ms: dial.lease_left_ms,
             ready: if deadline.is_zero() { READY_MAX } else { deadline.min(READY_MAX) },
             idle: (dial.idle_ms > 0).then(|| Duration::from_millis(dial.idle_ms)),
-            is_on_internet: dial.internet,
+            internet: dial.internet.then(|| internet::Destination {
+                is_exit: dial.exit,
+                dialled: dial.dialled.parse().ok(),
+                allows_dialled: dial.allows_dialled,
+                blocked_by: Default::default(),
+            }),
             confined_to: dial
                 .confined_to
                 .iter()
@@ -284,13 +289,17 @@ async fn join(role: &Role, link: &Link, request: &Request, entry: &Entry, counts
     let ready = ready.and_then(|ready| {
         // Stored before the allow list is read again: a reload either finds the address, or is noticed here.
         let address = ready.0.address().map_err(|_| SessionCode::AppUnreachable)?;
+        entry.is_internet.store(request.internet.is_some(), Ordering::Release);
         let _ = entry.address.set(address);
-        if role.is_allowed(address) { Ok(ready) } else { Err(SessionCode::NotAllowed) }
+        if role.may_continue(entry) { Ok(ready) } else { Err(SessionCode::NotAllowed) }
     });
     let (mut app, hop, app_rtt_us) = match ready {
         Ok(ready) => ready,
         Err(code) => {
-            refuse(link, session, code).await;
+            let blocked_by = request.internet.as_ref().and_then(|it| it.blocked_by.get()).cloned().unwrap_or_default();
+            let answer = DialAnswer { session, code: code as u32, blocked_by, ..DialAnswer::default() };
+            // Fails only if the stream has ended.
+            let _ = link.send(from_end::Message::DialAnswer(answer)).await;
             return Outcome::NotReady(code);
         }
     };
@@ -357,9 +366,10 @@ async fn compare(role: &Role, request: &Request, address: &str) -> DialAnswer {
 /// Checks the allow list, then opens the application and the hop at the same time.
 async fn open(role: &Role, request: &Request) -> Result<(App, Hop, u64), SessionCode> {
     request.check_offline()?;
-    let mut addresses = role.permitted(&request.host, request.port).await?;
-    // Whoever owns a public name decides which addresses it has.
-    addresses.retain(|address| !(request.is_on_internet && selvedge_types::name::is_private(address.ip())));
+    let mut addresses = match &request.internet {
+        Some(destination) => Box::pin(destination.addresses(role, &request.host, request.port)).await?,
+        None => role.permitted(&request.host, request.port).await?,
+    };
     addresses.retain(|address| {
         request.confined_to.is_empty() || request.confined_to.iter().any(|it| it.contains(&address.ip().to_canonical()))
     });
@@ -374,8 +384,15 @@ async fn open(role: &Role, request: &Request) -> Result<(App, Hop, u64), Session
             let flows = Flows::choose(&addresses, &role.closed_ports).ok_or(SessionCode::AppUnreachable)?;
             return Ok((App::Udp(flows.into()), 0));
         }
-        role.health.accessed(&request.host, request.port);
         let began = Instant::now();
+        let rtt_us = || u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX).max(1);
+        // The health of other people's servers says nothing about this connector, and reports would name them.
+        if request.internet.as_ref().is_some_and(|it| it.is_exit) {
+            let stream =
+                dial::application(&addresses, request.ready).await.map_err(|it| dial::application_code(&it))?;
+            return Ok((App::Tcp(stream, Default::default(), None), rtt_us()));
+        }
+        role.health.accessed(&request.host, request.port);
         let span = debug_span!("connector.app_connect");
         let target = (request.host.to_string(), request.port);
         let is_balanced = request.balanced_for.is_some();
@@ -383,8 +400,7 @@ async fn open(role: &Role, request: &Request) -> Result<(App, Hop, u64), Session
             .instrument(span)
             .await
             .map_err(|error| dial::application_code(&error))?;
-        let rtt_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX).max(1);
-        Ok((App::Tcp(stream, Default::default(), Some(upstream.into())), rtt_us))
+        Ok((App::Tcp(stream, Default::default(), Some(upstream.into())), rtt_us()))
     };
     let hop = hop(role, request).instrument(debug_span!(
         "connector.dial",

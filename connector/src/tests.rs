@@ -22,7 +22,16 @@ pub(super) fn connector_of(cluster: &Cluster, dir: &Path, config: &str) -> Arc<R
     let end = cluster.connector(dir, &absent_broker(), clock::unix_ms() + 86_400_000);
     let config: Config = service::config::from_toml(&format!("state = '/x'\n{config}")).unwrap();
     let (links, _) = Links::start(end.clone(), 0, None, CancellationToken::new());
-    Arc::new(Role::new(config.validate().unwrap(), end, links, &Signals::default()).unwrap())
+    Arc::new(
+        Role::new(
+            config.validate().unwrap(),
+            end,
+            links,
+            BlockLists::open("".as_ref(), &[]).unwrap(),
+            &Signals::default(),
+        )
+        .unwrap(),
+    )
 }
 
 async fn wait(what: &str, is: impl Fn() -> bool) {

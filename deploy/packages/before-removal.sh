@@ -11,3 +11,8 @@ for unit in update.path client.service agent.service portal.service gateway.serv
   if [ -d /run/systemd/system ]; then systemctl stop "selvedge-$unit" || true; fi
   if command -v systemctl >/dev/null; then systemctl --quiet disable "selvedge-$unit" || true; fi
 done
+# The block of `client up --exit` outlasts the client.
+if command -v nft >/dev/null; then nft delete table inet selvedge-exit 2>/dev/null || true; fi
+if command -v ip >/dev/null; then
+  for family in -4 -6; do ip "$family" rule delete priority 9400 lookup 94 2>/dev/null || true; done
+fi

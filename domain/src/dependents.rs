@@ -49,7 +49,9 @@ impl Deletion {
             Some(own) => !own.networks.is_empty() || covers(own, other) || covers(other, own),
             None => other.groups.iter().any(|name| target.is(Kind::SegmentGroup, name)),
         });
-        let wider = others.iter().filter(|it| own.is_some_and(|own| it.internet == own.internet && covers(it, own)));
+        let wider = others.iter().filter(|it| {
+            own.is_some_and(|own| it.internet == own.internet && !it.exit && !own.exit && covers(it, own))
+        });
         let wider = wider.map(|other| other.name.clone()).collect();
         let mut deletion = Self { deletes: vec![key.clone()], wider, ..Self::default() };
         for object in objects {

@@ -9,6 +9,8 @@
 //! **Invariant:** an endpoint matches private segments or those on the internet, never both. A private address is never on
 //! the internet.
 
+mod exit;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -16,6 +18,8 @@ use std::sync::Arc;
 use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
+
+pub use selvedge_types::networks::SERVERS_PREFIX_MIN;
 
 use crate::id::Id;
 use crate::name::{Host, Pattern};
@@ -105,6 +109,8 @@ pub enum Fate {
 pub struct SegmentIndex {
     revision: u64,
     lookup: Arc<Lookup>,
+    /// Set in a view for the requests through an exit.
+    exit: Option<exit::View>,
 }
 
 #[derive(Debug, Default)]
@@ -117,6 +123,8 @@ struct Lookup {
     networks: BTreeMap<IpNet, Vec<usize>>,
     prefixes_v4: BTreeSet<u8>,
     prefixes_v6: BTreeSet<u8>,
+    /// The segments with `exit`, which are in none of the maps above, each with its hosts and networks.
+    exits: Vec<(usize, BTreeSet<Target>)>,
     /// Each zone, and whether it is set to `pass`.
     zones: BTreeMap<String, bool>,
     /// The delegated segments that have host names, with those.
@@ -166,7 +174,11 @@ impl Entry {
 impl Lookup {
     fn insert(&mut self, segment: rows::Segment) {
         let at = self.segments.len();
-        for target in targets(&segment) {
+        let mut own = targets(&segment);
+        if segment.exit {
+            self.exits.push((at, std::mem::take(&mut own)));
+        }
+        for target in own {
             match target {
                 Target::Host(Pattern::Exact(name)) => self.exact.entry(name).or_default().push(at),
                 Target::Host(Pattern::Below(domain)) => self.below.entry(domain).or_default().push(at),
@@ -215,12 +227,12 @@ impl SegmentIndex {
         let revision = crate::policy::revision(state);
         let tables = [Table::Segment, Table::Zone].map(|table| state.snapshot_of(table));
         if self.lookup.tables.iter().zip(&tables).all(|(then, now)| then.is_same(now)) {
-            return Self { revision, lookup: self.lookup.clone() };
+            return Self { revision, lookup: self.lookup.clone(), exit: None };
         }
         let zones = state.rows::<rows::Zone>().map(|zone| (zone.name, zone.pass)).collect();
         let mut lookup = Lookup { tables, zones, ..Lookup::default() };
         state.rows().for_each(|segment| lookup.insert(segment));
-        Self { revision, lookup: Arc::new(lookup) }
+        Self { revision, lookup: Arc::new(lookup), exit: None }
     }
 
     /// The policy revision that the index was built from.
@@ -320,9 +332,7 @@ impl SegmentIndex {
             levels.iter().flat_map(|(by, level)| level.iter().map(move |&at| (by, &self.lookup.segments[at])));
         entries
             .filter(|(_, entry)| {
-                (may_be_internet || !entry.internet)
-                    && entry.has_port(endpoint.transport, endpoint.port)
-                    && seen.insert(entry.id)
+                (may_be_internet || !entry.internet) && self.restricts(entry, endpoint) && seen.insert(entry.id)
             })
             .map(|(by, entry)| entry.matched_by(by.clone()))
             .collect()
@@ -330,7 +340,8 @@ impl SegmentIndex {
 
     /// Every segment that has a host, and the segment groups of those.
     pub fn having(&self, host: &Host) -> BTreeSet<Id> {
-        let entries = self.levels(host).into_iter().flat_map(|(_, level)| level).map(|at| &self.lookup.segments[*at]);
+        let ordinary = self.levels(host).into_iter().flat_map(|(_, level)| level).copied();
+        let entries = ordinary.chain(self.exits_having(host).map(|(at, _)| at)).map(|at| &self.lookup.segments[at]);
         entries.flat_map(|entry| entry.groups.iter().copied().chain([entry.id])).collect()
     }
 
@@ -357,6 +368,9 @@ impl SegmentIndex {
     }
 
     fn walk(&self, endpoint: &Endpoint) -> Vec<Step> {
+        if let Some(view) = self.exit {
+            return self.walk_exit(view, endpoint);
+        }
         let mut steps = Vec::new();
         let mut seen = BTreeSet::new();
         let (mut ended, mut internet) = (false, None);
@@ -493,7 +507,7 @@ pub struct Conflict {
 
 /// Finds two segments that share a host pattern or network, a transport and a port.
 pub fn conflict(all: impl Iterator<Item = rows::Segment>) -> Option<Conflict> {
-    let segments: Vec<rows::Segment> = all.collect();
+    let segments: Vec<rows::Segment> = all.filter(|segment| !segment.exit).collect();
     let mut owners: BTreeMap<Target, Vec<usize>> = BTreeMap::new();
     for (at, segment) in segments.iter().enumerate() {
         targets(segment).into_iter().for_each(|target| owners.entry(target).or_default().push(at));
@@ -557,7 +571,7 @@ mod tests {
     fn index(segments: &[rows::Segment]) -> SegmentIndex {
         let mut lookup = Lookup::default();
         segments.iter().cloned().for_each(|segment| lookup.insert(segment));
-        SegmentIndex { revision: 0, lookup: lookup.into() }
+        SegmentIndex { exit: None, revision: 0, lookup: lookup.into() }
     }
 
     fn endpoint(host: &str, port: u16) -> Endpoint {

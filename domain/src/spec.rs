@@ -113,6 +113,8 @@ impl Object {
                     || !it.weights.is_empty()
                     || !it.offline_for.is_empty()
                     || it.notify_owners
+                    || it.exit
+                    || it.hide_destinations
             }
             Self::PortalGroup(it) => !it.region.is_empty(),
             Self::Region(it) => !it.audit_boundary.is_empty(),
@@ -434,6 +436,15 @@ pub struct Segment {
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(bool, tag = "13")]
     pub internet: bool,
+    /// Makes its one connector group an exit for `client up --exit`: to the whole internet, or only to `hosts` and `networks`.
+    /// Implies `internet`. Needs cluster version 5.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(bool, tag = "41")]
+    pub exit: bool,
+    /// With `exit`: record allowed sessions without their host and address.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(bool, tag = "42")]
+    pub hide_destinations: bool,
     /// Reconnect grace period: how long a disconnected session can be resumed, in seconds; 120 if omitted. With 0, the
     /// session closes immediately.
     #[serde(default, skip_serializing_if = "is_default")]

@@ -6,6 +6,7 @@ use selvedge_proto::control::NameCheck;
 use selvedge_proto::frame::{SessionCode, Transport};
 use selvedge_session::egress::{Permit, Way};
 use selvedge_session::{Error, Tunnel};
+use selvedge_types::name::{Host, is_private};
 use tracing::{debug, info};
 
 use super::Gateway;
@@ -47,10 +48,16 @@ impl Gateway {
         }
         let known = if self.seen.has(name, to.ip()) { NameCheck::Matches } else { NameCheck::Unchecked };
         let resolved = if name.is_empty() { self.resolved_names(flow) } else { Vec::new() };
-        let mut way = client.egress(to, transport, name, known, resolved).await?;
+        // Of the names that share an address, only the likeliest counts.
+        let named = Host::parse(resolved.first().map_or(name, String::as_str)).into_iter();
+        let hosts = named.chain([Host::Address(to.ip().to_canonical())]).filter(|_| !is_private(to.ip()));
+        let mut way = match self.block_lists.blocking(hosts) {
+            Some(list) => client.blocked_egress(to, transport, name, resolved, list).await?,
+            None => client.egress(to, transport, name, known, resolved).await?,
+        };
         if matches!(way, Way::CheckName) {
             // The workload may have asked another name server, and been given another of the name's addresses.
-            let address = self.address_for(name, to.ip()).await;
+            let address = self.address_for(name, to.ip()).await.filter(|it| !self.block_lists.has_address(*it));
             to.set_ip(address.unwrap_or(to.ip()));
             let check = if address.is_some() { NameCheck::Matches } else { NameCheck::Differs };
             way = client.egress(to, transport, name, check, Vec::new()).await?;

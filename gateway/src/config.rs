@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ipnet::Ipv4Net;
 use selvedge_link::allow::Allow;
+use selvedge_link::block_list::BlockLists;
 use selvedge_link::dial::Via;
 use selvedge_link::dns::upstream;
 use selvedge_link::service::config;
@@ -34,6 +35,8 @@ struct File {
     #[serde(default)]
     private_ipv6: bool,
     allow: Option<Vec<String>>,
+    #[serde(default)]
+    block_lists: Vec<PathBuf>,
     health: Option<SocketAddr>,
     connections_max: Option<usize>,
     connections_per_address_max: Option<usize>,
@@ -76,6 +79,7 @@ pub struct Config {
     /// Private names have IPv6 addresses too.
     pub(super) private_ipv6: bool,
     allow: Allow,
+    pub(super) block_lists: Vec<PathBuf>,
     pub(super) health: SocketAddr,
     pub(super) connections_max: usize,
     pub(super) connections_per_address_max: usize,
@@ -121,7 +125,9 @@ impl Config {
         let limit = |name: &str, value: usize| config::within(name, value, 1..=CONNECTIONS_MAX);
         let per_address = file.connections_per_address_max.unwrap_or(4_096);
         let allow = file.allow.unwrap_or_else(|| vec!["0.0.0.0/0".to_owned(), "::/0".to_owned()]);
+        BlockLists::check(&file.block_lists)?;
         Ok(Self {
+            block_lists: file.block_lists,
             pool: parse_pool(file.pool.as_deref().unwrap_or("100.127.0.0/16"))
                 .map_err(|why| format!("`pool`: {why}"))?,
             name_servers: upstream::parse_all(&file.name_servers)?,

@@ -71,6 +71,7 @@ impl Gateway {
     fn alternatives(&self, names: &[String], dialled: SocketAddr) -> Vec<SocketAddr> {
         let others = self.seen.alternatives(names, dialled.ip()).into_iter();
         let others = others.filter(|address| !is_private(*address) && !self.names.is_made_up(*address));
+        let others = others.filter(|address| !self.block_lists.has_address(*address));
         let all = std::iter::once(dialled).chain(others.map(|address| SocketAddr::new(address, dialled.port())));
         race::interleave(all).into_iter().take(dial::ADDRESSES_MAX).skip(1).collect()
     }

@@ -9,6 +9,7 @@
 mod carry;
 mod config;
 mod fallback;
+mod forwarded;
 mod handshake;
 mod icmp;
 mod metric_names;
@@ -18,8 +19,6 @@ mod pair;
 mod passage;
 mod role;
 mod rules;
-mod seen;
-mod server_name;
 mod sockets;
 mod table;
 mod tcp;
@@ -45,11 +44,13 @@ use tracing::{info, warn};
 
 use crate::metric_names::GATEWAY_LIMITS;
 pub use config::Config;
+use forwarded::Forwarded;
 use handshake::Handshakes;
 use passage::Passage;
 use rules::Rules;
 pub use rules::restore;
-use seen::Seen;
+use selvedge_link::block_list::BlockLists;
+use selvedge_session::dns::Seen;
 use sockets::Capture;
 
 /// How often to check that nobody has removed the firewall rules.
@@ -84,6 +85,8 @@ struct Gateway {
     client: Client,
     names: Names,
     seen: Seen,
+    forwarded: Forwarded,
+    block_lists: Arc<BlockLists>,
     connections: Places,
     questions: Places,
     held: tcp::Held,
@@ -105,6 +108,7 @@ pub async fn run(service: Service) -> Result<(), Error> {
     captures.extend(open(Ipv6Addr::LOCALHOST.into()).ok());
     let options = selvedge_session::Options { state_dir: config.state.clone(), via: config.via.clone() };
     let client = Client::start_as(EnrolKind::Gateway, options).await?;
+    let block_lists = BlockLists::open(&config.state, &config.block_lists).map_err(Error::Config)?;
     let health = service::listen(Some(config.health)).await?;
     let handshakes = Handshakes::open().inspect_err(|error| {
         warn!(%error, "cannot hold SYNs (the kernel needs nfnetlink_log): connections to unreachable servers are \
@@ -117,6 +121,8 @@ pub async fn run(service: Service) -> Result<(), Error> {
     let gateway = Arc::new(Gateway {
         names: Names::new(config.pool),
         seen: Seen::default(),
+        forwarded: Forwarded::default(),
+        block_lists,
         connections: Places::new(
             GATEWAY_LIMITS,
             "connections",
@@ -148,6 +154,10 @@ pub async fn run(service: Service) -> Result<(), Error> {
         jobs.start(Job::vital("icmp", icmp::serve(gateway.clone())));
         jobs.start(Job::vital("tcp-handshakes", tcp::serve_held(gateway.clone(), Arc::new(handshakes))));
     }
+    let (configured, client) = (gateway.clone(), gateway.client.clone());
+    let paths = move || configured.config().block_lists.clone();
+    let lists = gateway.block_lists.clone().follow(paths, move |trouble| client.set_block_list_trouble(trouble));
+    jobs.start(Job::vital("block-lists", lists));
     jobs.start(Job::vital("pair", pair::watch(gateway.clone())));
     tokio::select! {
         () = gateway.keep(&rules) => {}
@@ -170,7 +180,7 @@ impl Gateway {
     /// The name servers for names that are not private.
     fn name_servers(&self) -> Vec<SocketAddr> {
         let config = self.config();
-        if config.name_servers.is_empty() { self.seen.machine_servers() } else { config.name_servers.clone() }
+        if config.name_servers.is_empty() { self.forwarded.machine_servers() } else { config.name_servers.clone() }
     }
 
     /// Puts the rules back whenever somebody has removed them, as reloading a firewall does, and checks that packets get through.

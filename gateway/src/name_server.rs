@@ -41,18 +41,18 @@ impl Gateway {
 
     /// Decides whether a question goes to other name servers, and has that recorded.
     async fn may_forward(&self, client: &Client, from: IpAddr, name: &str) -> Result<bool, Error> {
-        match (self.config().other_names, self.seen.verdict(from, name)) {
+        match (self.config().other_names, self.forwarded.verdict(from, name)) {
             (OtherNames::Refuse, _) => Ok(false),
             (_, Some(is_permitted)) => Ok(is_permitted),
             (OtherNames::Forward, None) => {
                 if client.note_forward(name) {
-                    self.seen.keep_verdict(from, name, true, RECORDED_FOR);
+                    self.forwarded.keep_verdict(from, name, true, RECORDED_FOR);
                 }
                 Ok(true)
             }
             (OtherNames::Permitted, None) => {
                 let is_permitted = client.may_forward(name).await?;
-                self.seen.keep_verdict(
+                self.forwarded.keep_verdict(
                     from,
                     name,
                     is_permitted,

@@ -32,7 +32,7 @@ impl Role for Gateway {
         fixed.keep("via", &mut new.via, &old.via);
         self.connections.set_limits(new.connections_max, new.connections_per_address_max);
         self.config.send_replace(Arc::new(new));
-        self.seen.forget_verdicts();
+        self.forwarded.forget_verdicts();
         Ok(fixed.0)
     }
 

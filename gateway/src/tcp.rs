@@ -15,10 +15,11 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::Gateway;
 use super::fallback::Server;
 use super::handshake::{Handshakes, Syn};
 use super::sockets::{self, Flow};
-use super::{Gateway, server_name};
+use selvedge_session::server_name;
 
 /// Time limit for a workload to complete its handshake once the application has answered.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);

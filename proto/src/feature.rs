@@ -23,3 +23,5 @@ pub const PHONES: &str = "phones";
 pub const INSTANCES: &str = "instances";
 /// A connector carries sessions to applications with `offline_for` while its brokers have no lease.
 pub const OFFLINE: &str = "offline";
+/// A connector's own file makes it an exit.
+pub const EXIT: &str = "exit";

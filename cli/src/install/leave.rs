@@ -39,8 +39,12 @@ pub(crate) async fn leave(args: Leave) -> anyhow::Result<ExitCode> {
         return give_up(dir, args.force).await.map(|()| ExitCode::SUCCESS);
     }
     let _files = Files::lock()?;
-    let service = Service::of(role(args.role)?);
+    let role = role(args.role)?;
+    let service = Service::of(role);
     let was_running = service.stop()?;
+    if matches!(role, Kind::Device | Kind::Workload) {
+        selvedge_client::up::exit::unblock(&selvedge_client::Profile::default())?;
+    }
     if let Err(error) = give_up(&service.state(), args.force).await {
         if was_running {
             service.start()?;

@@ -104,6 +104,9 @@ pub enum Command {
         /// Make the system use this proxy for private names, until this command ends
         #[arg(long, hide = !os::HAS_SYSTEM_PROXY)]
         system: bool,
+        /// Send all other connections through this connector group; programs that ignore the proxy still connect directly
+        #[arg(long, value_name = "GROUP")]
+        exit: Option<String>,
         #[command(flatten)]
         seat: Seat,
     },
@@ -135,10 +138,16 @@ pub enum Command {
         /// network=CIDR, separated by commas; may be repeated for other networks
         #[arg(long, value_name = "CONDITIONS")]
         trusted: Vec<up::Trusted>,
+        /// Linux: send all other traffic through this connector group, and block it whenever that fails, until `client down`
+        #[arg(long, value_name = "GROUP", env = "SELVEDGE_EXIT", conflicts_with = "trusted")]
+        exit: Option<String>,
+        /// With `--exit`: keep the local network reachable, such as printers
+        #[arg(long, requires = "exit", env = "SELVEDGE_ALLOW_LAN")]
+        allow_lan: bool,
         #[command(flatten)]
         seat: Seat,
     },
-    /// Stop `client up` or the client's service, and restore DNS and routes; you stay signed in
+    /// Stop `client up` or the client's service, restore DNS and routes, and lift an exit's block; you stay signed in
     Down {
         #[command(flatten)]
         seat: StateDir,
@@ -174,9 +183,9 @@ pub enum Command {
     /// Needed only if the page was not detected. For ten minutes, or until a broker is connected, new connections to its
     /// port and to ports 80 and 443 go to the local network.
     Bypass {
-        /// The sign-in page, as your browser shows it
+        /// The sign-in page, as your browser shows it; with an exit, leave it out to find the page
         #[arg(value_name = "URL")]
-        target: String,
+        target: Option<String>,
         #[command(flatten)]
         profile: ProfileFlag,
     },
@@ -387,11 +396,14 @@ async fn act(command: Command, context: Option<&str>) -> anyhow::Result<ExitCode
             result?;
             Ok(ExitCode::SUCCESS)
         }
-        Command::Proxy { listen, grace, system, seat } => {
+        Command::Proxy { listen, grace, system, exit, seat } => {
             let stop = signals::with_grace(grace)?;
             let settings = system.then(os::SystemProxy::prepare).transpose()?;
             let client = start(seat).await?;
             let serving = async {
+                if let Some(group) = &exit {
+                    choose_exit(&client, group).await?;
+                }
                 match settings {
                     Some(settings) => system_proxy::serve(&client, listen, settings, stop.accepting, report).await,
                     None => client::proxy(&client, listen, stop.accepting, report).await,
@@ -405,14 +417,20 @@ async fn act(command: Command, context: Option<&str>) -> anyhow::Result<ExitCode
             result?;
             Ok(ExitCode::SUCCESS)
         }
-        Command::Up { pool, except, all_names, forward_from, trusted, seat } => {
+        Command::Up { pool, except, all_names, forward_from, trusted, exit, allow_lan, seat } => {
             let profile = seat.profile.name.clone();
             up::machine_of(&profile)?;
             let stop = signals::with_grace(Duration::ZERO)?;
             let options = options(Seat { state: Some(enrolled_state_dir(seat.state, &seat.profile.name)?), ..seat })?;
+            if exit.is_some() {
+                up::exit::prepare(&profile)?;
+            }
             let account = Account::new(options.clone(), Some(Client::start(options, PLATFORM).await?));
-            let options = up::Options { profile, pool, except, all_names, forward_from, trusted };
+            let options = up::Options { profile, pool, except, all_names, forward_from, trusted, exit, allow_lan };
             let result = up::up(&account, options, None, stop.accepting, report).await;
+            if up::exit::is_blocking() {
+                report(Report::Trouble(format!("the internet stays blocked until you run `{} down`", os::PROGRAM)));
+            }
             account.stop().await;
             result?;
             Ok(ExitCode::SUCCESS)
@@ -436,8 +454,10 @@ async fn act(command: Command, context: Option<&str>) -> anyhow::Result<ExitCode
             crate::terminal::doctor::print(&found, false)
         }
         Command::Bypass { target, profile } => {
-            let (host, port) = host_and_port(&target)?;
-            up::ThroughSocket(&profile.name).bypass(host, port).await?;
+            let (host, port) = target.as_deref().map(host_and_port).transpose()?.unwrap_or_default();
+            if let Some(page) = up::ThroughSocket(&profile.name).bypass(host, port).await? {
+                output::line(output::clean(&format!("this network's sign-in page is {page}")))?;
+            }
             output::line("the page is reached directly for ten minutes, or until a broker is connected")?;
             Ok(ExitCode::SUCCESS)
         }
@@ -476,6 +496,14 @@ async fn act(command: Command, context: Option<&str>) -> anyhow::Result<ExitCode
             Ok(ExitCode::SUCCESS)
         }
     }
+}
+
+/// Makes a proxy use an exit, and tells the user what that records.
+async fn choose_exit(client: &Client, group: &str) -> Result<(), client::Error> {
+    client.ready(READY_WITHIN).await?;
+    report(Report::Exit(up::exit::describe(&client.zones().await?, group).map_err(client::Error::Machine)?));
+    client.use_exit(group);
+    Ok(())
 }
 
 async fn start(seat: Seat) -> anyhow::Result<Client> {
@@ -527,6 +555,7 @@ pub(crate) fn describe(report: Report) -> String {
         Report::Direct => "this network is trusted: programs reach applications directly".to_owned(),
         Report::Waiting(reason) => format!("waiting for a broker: {reason}; this network may have a sign-in page"),
         Report::Trouble(problem) => format!("warning: {problem}"),
+        Report::Exit(text) => text,
         Report::ProxySettings(url) => format!("browsers: set the automatic proxy configuration URL to {url}"),
         Report::SystemProxy => "the system uses this proxy for private names, until you stop this command".to_owned(),
         Report::SignIn(url) => format!("you have to sign in: {url}"),

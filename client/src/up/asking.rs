@@ -120,8 +120,9 @@ impl ThroughSocket<'_> {
         }
     }
 
-    pub(crate) async fn bypass(&self, host: String, port: Option<u16>) -> Result<(), Error> {
-        ask(self.0, &Question::Bypass { host, port }).await.map(drop)
+    /// Returns the URL of the page, if `host` is empty.
+    pub(crate) async fn bypass(&self, host: String, port: Option<u16>) -> Result<Option<String>, Error> {
+        Ok(if let Reply::Open(url) = ask(self.0, &Question::Bypass { host, port }).await? { Some(url) } else { None })
     }
 
     pub(crate) async fn sign_out(&self) -> Result<(), Error> {

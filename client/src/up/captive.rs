@@ -14,10 +14,11 @@ use futures::future::join_all;
 use hickory_proto::rr::{RData, RecordType};
 use parking_lot::Mutex;
 use selvedge_link::dns::upstream;
+use selvedge_proto::outbound::mark;
 use selvedge_proto::{private_file, state_file};
 use selvedge_types::target::host_and_port;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 use tracing::{debug, warn};
 
@@ -28,7 +29,7 @@ use crate::{Error, Report};
 
 const WEB_PORTS: [u16; 2] = [80, 443];
 /// How long a sign-in page stays reachable, unless a broker is connected earlier.
-const BYPASS_FOR: Duration = Duration::from_secs(10 * 60);
+pub(super) const BYPASS_FOR: Duration = Duration::from_secs(10 * 60);
 /// Pairs of address and port that a network can have bypassed at a time.
 const DETECTED_MAX: usize = 8;
 /// Applications that are remembered. Beyond that, only the user can name a sign-in page.
@@ -150,7 +151,8 @@ impl Shared {
         let brokers = self.captive.bypass.lock().unreachable.clone()?;
         self.routed_host(to.ip())?;
         let network = self.network.load_full();
-        let may_detect = self.captive.bypass.lock().may_detect(to);
+        // With an exit, only the user opens a page.
+        let may_detect = self.exit.is_none() && self.captive.bypass.lock().may_detect(to);
         if may_detect {
             self.detect(&network, &brokers).await;
         }
@@ -183,6 +185,19 @@ impl Shared {
         Ok(())
     }
 
+    /// Like [`Self::detect`], for the user to decide.
+    pub(super) async fn find_sign_in_page(&self) -> Result<Page, Error> {
+        let brokers = self.captive.bypass.lock().unreachable.clone().unwrap_or_default();
+        let hijacked = resolve(&self.network.load_full(), UNKNOWN_NAME, RecordType::A).await;
+        let found =
+            join_all(BTreeSet::from_iter(brokers.into_iter().chain(hijacked)).into_iter().map(redirect_from)).await;
+        found
+            .into_iter()
+            .flatten()
+            .next()
+            .ok_or_else(|| Error::Machine("found no sign-in page: give its URL".to_owned()))
+    }
+
     /// Finds out where the network sends browsers. Involves no third party: the requests are addressed to the brokers.
     async fn detect(&self, network: &Network, brokers: &[IpAddr]) {
         let mut detected = self.captive.detected.lock().await;
@@ -202,16 +217,23 @@ impl Shared {
 }
 
 async fn connect_from(source: IpAddr, to: SocketAddr) -> io::Result<TcpStream> {
-    let socket = if to.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    let socket = mark::tcp_socket(to)?;
     ThisMachine::bind_to_interface(&socket, source)?;
     timeout(CONNECT_TIMEOUT, socket.connect(to)).await?
 }
 
 async fn redirected_pages(network: &Network, broker: IpAddr) -> Vec<SocketAddr> {
+    match redirect_from(broker).await {
+        Some(Page { host, port, .. }) => pages_at(network, &host, port).await,
+        None => Vec::new(),
+    }
+}
+
+async fn redirect_from(broker: IpAddr) -> Option<Page> {
     let to = SocketAddr::new(broker, WEB_PORTS[0]);
     let mut response = Vec::new();
     let exchange = async {
-        let mut stream = TcpStream::connect(to).await?;
+        let mut stream = mark::connect(to).await?;
         let request = format!("GET / HTTP/1.0\r\nHost: {to}\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;
         stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut response).await
@@ -219,18 +241,30 @@ async fn redirected_pages(network: &Network, broker: IpAddr) -> Vec<SocketAddr> 
     // What has arrived counts, even if the connection is then reset or left open.
     let outcome = timeout(DETECT_TIMEOUT, exchange).await;
     debug!(?outcome, %to, "looked for a captive portal");
-    match redirect_target(&response) {
-        Some((host, port)) => pages_at(network, &host, port).await,
-        None => Vec::new(),
-    }
+    let (host, port) = redirect_target(&response)?;
+    Some(Page { host, port, url: redirect_url(&response)? })
+}
+
+/// Where a network sends browsers.
+pub(super) struct Page {
+    pub(super) host: String,
+    pub(super) port: Option<u16>,
+    pub(super) url: String,
 }
 
 /// Where an HTTP response sends a browser: by `Location`, or by a refresh as in RFC 6585, section 6.
 fn redirect_target(response: &[u8]) -> Option<(String, Option<u16>)> {
-    let text = String::from_utf8_lossy(response).to_ascii_lowercase();
-    let (_, rest) = text.split_once("\nlocation:").or_else(|| text.split_once("refresh")?.1.split_once("url="))?;
-    let url = rest.split(|c: char| c.is_whitespace() || "\"'>".contains(c)).find(|word| !word.is_empty())?;
-    host_and_port(url).ok().filter(|_| url.starts_with("http://") || url.starts_with("https://"))
+    host_and_port(&redirect_url(response)?.to_ascii_lowercase()).ok()
+}
+
+fn redirect_url(response: &[u8]) -> Option<String> {
+    let text = String::from_utf8_lossy(response);
+    let lower = text.to_ascii_lowercase();
+    let (_, rest) = lower.split_once("\nlocation:").or_else(|| lower.split_once("refresh")?.1.split_once("url="))?;
+    let mut words = text[text.len() - rest.len()..].split(|c: char| c.is_whitespace() || "\"'>".contains(c));
+    let url = words.find(|word| !word.is_empty())?;
+    let (scheme, _) = url.split_once("://")?;
+    ["http", "https"].contains(&&*scheme.to_ascii_lowercase()).then(|| url.to_owned())
 }
 
 /// The addresses of a host on the local network, each with `port` and the usual ports of the web.

@@ -170,7 +170,13 @@ impl Host {
             }
             Question::Bypass { .. } if !may_act => refused("bypass"),
             Question::Bypass { host, port } => match self.shared.load_full() {
-                Some(shared) => shared.bypass(&host, port).await.map(|()| Reply::Done),
+                Some(shared) => match &shared.exit {
+                    Some(exit) => {
+                        shared.bypass_exit(exit, &host, port).await.map(|url| url.map_or(Reply::Done, Reply::Open))
+                    }
+                    None if host.is_empty() => Err(Error::Machine("give the URL of the sign-in page".to_owned())),
+                    None => shared.bypass(&host, port).await.map(|()| Reply::Done),
+                },
                 None => Err(Error::Machine("this client routes nothing yet".to_owned())),
             },
             Question::Ping { host, port } => self.ping(&host, port).await.map(Reply::Steps),

@@ -78,17 +78,22 @@ struct Destination {
 impl Destination {
     async fn serve(&self, mut inbox: Inbox) {
         let shared = &self.shared;
-        let Some(host) = shared.host_at(self.address.ip()).await else { return udp::refuse(self, inbox).await };
+        let outside = shared.outside_host(self.address);
+        let is_outside = outside.is_some();
+        let host = if is_outside { outside } else { shared.host_at(self.address.ip()).await };
+        let Some(host) = host else { return udp::refuse(self, inbox).await };
         if !shared.setup.load().offline {
             shared.note_application(self.address);
         }
         let report = |report: Report| match report {
+            Report::Failed { error, .. } if is_outside => debug!(%error, "cannot use the exit"),
             Report::Failed { target, error } => shared.report_failure(format!("{target}/udp"), error),
             // Nearly all of a machine's UDP sessions end by their idle timeout, long after their programs.
             Report::Ended { target, reason } if shared.command.is_none() => debug!(reason, target, "session ended"),
             report => (shared.report)(report),
         };
         let client = shared.client.forwarding_from(self.forwarded_from.clone());
+        let client = if is_outside { client.through_exit(Some(self.address.ip())) } else { client };
         let is_forwarded = self.forwarded_from.is_some();
         let target = Target { client: &client, host: &host, port: self.address.port(), is_forwarded, report: &report };
         target.serve(self, &mut inbox).await;

@@ -12,12 +12,12 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::claims::{Claims, Table};
-use super::machine::{Domains, Machine};
+use super::machine::{Domains, Exemptions, Machine};
 use super::peers::{Hosts, Peers};
 use super::pool::Pool;
 use super::resolver_check::{self, ResolverCheck};
 use super::routes::{Lifelines, Routes};
-use super::{OWN_V6, Options, Setup, Shared};
+use super::{OWN_V6, Options, Setup, Shared, exit};
 use crate::{Error, Report, Status};
 
 /// How often to look at the machine. A new `resolv.conf` sends private names to other name servers for up to twice as long.
@@ -40,6 +40,8 @@ struct Wanted {
     is_offline: bool,
     /// Why packets do not reach our name server.
     obstacle: Option<String>,
+    /// What to tell the user about the exit, or why it does not work. `None` at first, and without one.
+    exit: Option<Result<String, String>>,
 }
 
 /// Everything that setting up needs on a thread that may block.
@@ -51,6 +53,7 @@ struct Keeper<M> {
     /// Who had a connection to this machine when the networks last changed.
     visitors: Vec<IpAddr>,
     has_address_v6: bool,
+    exemptions: Exemptions,
     peers: Peers,
     /// What the other profiles were last told.
     published: Claims,
@@ -74,7 +77,10 @@ pub(super) async fn keep<M: Machine>(
     options: Options,
     stop: &CancellationToken,
 ) -> Result<(), Error> {
+    let lan = exit::lan().into_iter().filter(|_| options.allow_lan);
+    let visitors = options.exit.iter().flat_map(|_| M::visitors()).filter(|it| !it.is_loopback()).collect();
     let mut keeper = Keeper {
+        exemptions: Exemptions { networks: options.except.iter().copied().chain(lan).collect(), visitors },
         machine,
         options,
         wanted: Wanted::default(),
@@ -85,12 +91,17 @@ pub(super) async fn keep<M: Machine>(
         published: Claims::default(),
         share: Share::default(),
     };
+    if keeper.options.exit.is_some() {
+        // At once: the block also keeps this process from resolving the brokers' names in any other way.
+        keeper.wanted.domains = Some(Domains { all: vec![String::new()], search: Vec::new() });
+    }
     let mut tell_at = Some(Instant::now() + QUIET_FOR);
     let mut probe_at = Instant::now();
     let mut lifelines = Lifelines::default();
     let mut hosts = Hosts::default();
     let mut check = ResolverCheck::default();
     let mut has_worked = false;
+    let mut told_exit = None;
     let outcome = loop {
         let learning = async {
             let (status, wanted) = (shared.client.status().await.ok(), &mut keeper.wanted);
@@ -103,16 +114,25 @@ pub(super) async fn keep<M: Machine>(
                     wanted.obstacle = shared.probe::<M>(&keeper.options, wanted.obstacle.is_some()).await?;
                     probe_at = Instant::now() + PROBE_INTERVAL;
                 }
-                wanted.domains = Some(shared.domains::<M>(status, keeper.options.all_names));
+                wanted.domains = Some(shared.domains::<M>(status, keeper.options.all_names || shared.exit.is_some()));
                 if !keeper.peers.is_empty() && !wanted.is_offline {
                     hosts.refresh(&shared.client).await;
                 }
                 wanted.claims = shared.claims_of(status, &hosts, &keeper.options);
             }
             wanted.claims.lifelines = shared.client.lifelines();
-            if !wanted.claims.networks.is_empty() {
+            if !wanted.claims.networks.is_empty() || (shared.exit.is_some() && has_worked) {
                 let all = shared.lifelines_with(&wanted.claims);
                 wanted.lifelines = lifelines.refresh(all).await;
+            }
+            if let Some((exit, group)) = shared.exit.as_ref().zip(keeper.options.exit.as_ref()) {
+                exit.note(&lifelines);
+                let now = exit_state(status.as_ref(), group);
+                exit.set_working(matches!(now, Some(Ok(_))));
+                // A start is no outage.
+                let outage =
+                    || (wanted.exit.is_some() || tell_at.is_none()).then(|| Err("no broker is connected".to_owned()));
+                wanted.exit = now.or_else(outage);
             }
             if wanted.domains.is_some() && !wanted.is_offline {
                 let has_told = tell_at.replace(Instant::now() + QUIET_FOR).is_none();
@@ -144,6 +164,11 @@ pub(super) async fn keep<M: Machine>(
             check.amend(&mut setup, resolver_check::probe);
         }
         shared.announce(setup);
+        if keeper.wanted.exit != told_exit {
+            told_exit.clone_from(&keeper.wanted.exit);
+            let problem = shared.setup.load().exit_problem.clone().map(Report::Trouble);
+            problem.or(told_exit.clone().and_then(Result::ok).map(Report::Exit)).into_iter().for_each(&*shared.report);
+        }
         stop.run_until_cancelled(sleep(if keeper.wanted.domains.is_some() { INTERVAL } else { INTERVAL / 5 })).await;
     };
     shared.claims.store(Arc::new(keeper.peers.table(&shared.profile, &Claims::default())));
@@ -153,6 +178,15 @@ pub(super) async fn keep<M: Machine>(
     keeper.machine.share_with(Vec::new());
     let restored = spawn_blocking(move || keeper.machine.restore()).await.map_err(std::io::Error::other).flatten();
     outcome.and(restored.map_err(|error| Error::Machine(cause::describe(&error))))
+}
+
+/// What to tell the user about an exit, or why it does not work. `None` while no broker is connected.
+fn exit_state(status: Option<&Status>, group: &str) -> Option<Result<String, String>> {
+    let status = status?;
+    if status.is_expelled || status.must_enrol || status.login.as_ref().is_some_and(|login| !login.is_valid()) {
+        return Some(Err("you are not signed in, or access was revoked".to_owned()));
+    }
+    (status.zones.is_some() && !super::is_offline(status)).then(|| exit::describe(status, group))
 }
 
 impl<M: Machine> Keeper<M> {
@@ -187,6 +221,13 @@ impl<M: Machine> Keeper<M> {
             overlaps: self.share.overlaps.clone(),
             offline: self.wanted.is_offline,
             bypassed,
+            exit: self.options.exit.clone(),
+            exit_problem: self.wanted.exit.clone().and_then(Result::err).map(|why| {
+                format!(
+                    "the internet is blocked, because {why}; to connect without the exit, run `{} down`",
+                    crate::os::PROGRAM
+                )
+            }),
             ..Setup::default()
         };
         shared.network.store(Arc::new(network));
@@ -225,13 +266,14 @@ impl<M: Machine> Keeper<M> {
 
     fn route(&mut self, shared: &Shared) -> std::io::Result<()> {
         let is_v6 = |network: &IpNet| network.addr().is_ipv6();
-        if !self.has_address_v6 && self.routes.networks.iter().any(is_v6) {
+        if !self.has_address_v6 && (shared.exit.is_some() || self.routes.networks.iter().any(is_v6)) {
             // Fails if the machine does not use IPv6.
             self.has_address_v6 = shared.device.add_address_v6(OWN_V6, 128).is_ok();
         }
         let usable = self.routes.networks.iter().copied().filter(|network| self.has_address_v6 || !is_v6(network));
         shared.routed.store(Arc::new(usable.collect()));
-        self.machine.route(&shared.routed.load())
+        let everything = if shared.exit.is_some() { self.machine.route_everything(&self.exemptions) } else { Ok(()) };
+        self.machine.route(&shared.routed.load()).and(everything)
     }
 }
 

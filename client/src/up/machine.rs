@@ -11,7 +11,7 @@ use crate::{Profile, Transport};
 
 /// A machine's configuration. All functions block.
 ///
-/// **Invariant:** whenever the process ends, [`Machine::restore`] of the next one undoes every change.
+/// **Invariant:** whenever the process ends, [`Machine::restore`] of the next one undoes every change but an exit's block.
 pub(crate) trait Machine: Default + Send + 'static {
     /// Name of the default profile's TUN device.
     const DEVICE: &str;
@@ -73,8 +73,38 @@ pub(crate) trait Machine: Default + Send + 'static {
     /// Makes exactly these networks lead to the device, besides those of its addresses. The routes end with the device.
     fn route(&mut self, networks: &[IpNet]) -> io::Result<()>;
 
+    /// Checks that this machine can use an exit.
+    fn check_exit() -> io::Result<()> {
+        Err(io::Error::other("`client up --exit` needs Linux: use `client proxy --exit`, which cannot prevent leaks"))
+    }
+
+    /// Makes all traffic lead to the device, and blocks whatever else would leave the machine, except to `open`. Called again
+    /// and again. The block outlasts the process and [`Machine::restore`].
+    fn route_everything(&mut self, _open: &Exemptions) -> io::Result<()> {
+        Self::check_exit()
+    }
+
+    /// Returns true if some process has left the block of [`Machine::route_everything`]. Quick.
+    fn is_blocking() -> bool {
+        false
+    }
+
+    /// Lifts that block.
+    fn unblock() -> io::Result<()> {
+        Ok(())
+    }
+
     /// Undoes `redirect`, even that of an earlier process.
     fn restore(&mut self) -> io::Result<()>;
+}
+
+/// What bypasses an exit.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Exemptions {
+    /// What the user has chosen, apart from DNS.
+    pub(crate) networks: Vec<IpNet>,
+    /// Those who were connected to this machine, and could not undo the exit otherwise. Only for open connections.
+    pub(crate) visitors: Vec<IpAddr>,
 }
 
 /// What programs have to ask us about.
@@ -128,10 +158,7 @@ impl Network {
 
 /// The address that this machine would send from to reach `to`. Sends nothing.
 pub(super) fn source_for(to: IpAddr) -> Option<IpAddr> {
-    let any: SocketAddr = if to.is_ipv4() { ([0; 4], 0).into() } else { ([0_u16; 8], 0).into() };
-    let socket = std::net::UdpSocket::bind(any).ok()?;
-    socket.connect((to, 9)).ok()?;
-    Some(socket.local_addr().ok()?.ip())
+    Some(selvedge_proto::outbound::mark::udp_socket((to, 9).into()).ok()?.local_addr().ok()?.ip())
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 //!
 //! **Invariant:** a name that the user may not reach does not exist, and its connections are refused.
 //! **Invariant:** only packets from this machine's addresses are taken, even if it routes for others.
-//! **Invariant:** packets and names of others are left alone, and the machine's configuration is restored.
+//! **Invariant:** without an [`exit`], packets and names of others are left alone, and the machine's configuration is restored.
 
 mod asking;
 mod captive;
@@ -14,6 +14,7 @@ mod claims;
 mod control;
 mod datagrams;
 mod echoes;
+pub mod exit;
 pub(crate) mod forwarded;
 mod keeper;
 pub(crate) mod machine;
@@ -93,6 +94,10 @@ pub struct Options {
     pub forward_from: Vec<String>,
     /// Networks on which applications are reached directly.
     pub trusted: Vec<Trusted>,
+    /// The connector group that carries all other traffic.
+    pub exit: Option<String>,
+    /// With an exit, private addresses are still reached directly.
+    pub allow_lan: bool,
 }
 
 type Reporter = Arc<dyn Fn(Report) + Send + Sync>;
@@ -114,6 +119,7 @@ struct Shared {
     /// What this profile and the others on the machine claim.
     claims: ArcSwap<claims::Table>,
     captive: captive::Captive,
+    exit: Option<exit::Exit>,
     report: Reporter,
     /// Set if the device is in the namespace of a command.
     command: Option<namespace::Command>,
@@ -182,6 +188,18 @@ async fn set_up(
 ) -> Result<(), Error> {
     // Only one process can have the device, so from here on nobody else changes this profile's settings.
     let device = ThisMachine::create_device(&options.profile.device()).map_err(device_error)?;
+    match &options.exit {
+        Some(_) if client.is_guest() => {
+            return Err(Error::Machine(
+                "an exit needs the state directory to itself: stop the other client that uses it".to_owned(),
+            ));
+        }
+        Some(group) => client.use_exit(group),
+        None if exit::is_blocking() && !exit::unblock(&options.profile)? => {
+            return Err(Error::Machine("another profile uses an exit, which takes the whole machine".to_owned()));
+        }
+        None => {}
+    }
     // First of all: what a killed process has left keeps us from finding the brokers by name.
     let machine = restored_machine(&options.profile).await?;
     let pool = Pool::on(&device, Pool::candidates::<ThisMachine>(&options.profile, options.pool)?[0])?;
@@ -198,6 +216,7 @@ async fn set_up(
         profile: options.profile.clone(),
         claims: ArcSwap::default(),
         captive: captive::Captive::load(host.account.dir()),
+        exit: options.exit.is_some().then(exit::Exit::default),
         forwarding: forwarded::Forwarding::new(options.forward_from.clone()),
     });
     host.shared.store(Some(shared.clone()));
@@ -352,8 +371,7 @@ impl Shared {
         if let Some(answer) = question.answer_routed(&self.client, |to| self.routed_host(to).is_some()).await {
             return Some(answer);
         }
-        let servers = self.network.load().servers_for(&question.name);
-        let answer = question.forward(&servers).await;
+        let answer = self.forward(&question).await;
         let Ok(message) = Message::from_vec(&answer) else { return Some(answer) };
         // The profile of a private name has the last word, or two profiles could pass a query back and forth.
         if let Some(server) = self.peer_for(&[vec![question.name.clone()], crate::dns::aliases(&message)].concat()) {

@@ -69,6 +69,7 @@ impl Namespace {
             profile: Profile::default(),
             claims: ArcSwap::default(),
             captive: Default::default(),
+            exit: None,
             client: access.client.clone(),
             device,
             pool: ArcSwap::from_pointee(pool),
@@ -94,11 +95,15 @@ impl Shared {
 
     /// Returns true if an address that is not routed is reached through an ordinary socket.
     pub(super) fn passes_on(&self, address: IpAddr) -> bool {
-        let is_made_up = match address {
+        self.command.is_some() && !self.is_made_up(address) && !address.is_multicast()
+    }
+
+    /// Returns true for the addresses that stand for names.
+    pub(super) fn is_made_up(&self, address: IpAddr) -> bool {
+        match address {
             IpAddr::V4(_) => self.pool.load().names.is_in_pool(address),
             IpAddr::V6(v6) => self.network_v6.lock().is_some_and(|network| network.contains(&v6)),
-        };
-        self.command.is_some() && !is_made_up && !address.is_multicast()
+        }
     }
 
     /// Returns true if this stack serves a command, and that has ended.

@@ -14,7 +14,8 @@ use tokio::time::{Instant, timeout};
 use super::machine::Network;
 
 /// Addresses that mean something only on this machine or its link.
-const LOCAL: [&str; 7] = ["0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/3", "::/8", "fe80::/10", "ff00::/8"];
+pub(crate) const LOCAL: [&str; 7] =
+    ["0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/3", "::/8", "fe80::/10", "ff00::/8"];
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -40,6 +41,11 @@ impl Lifelines {
             self.resolved = Some(Instant::now());
         }
         self.addresses.values().flatten().copied().collect()
+    }
+
+    /// Each `host:port` with its addresses.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&String, &Vec<IpAddr>)> {
+        self.addresses.iter()
     }
 }
 

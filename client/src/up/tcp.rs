@@ -7,6 +7,8 @@ use std::time::Duration;
 use selvedge_link::copy::{self, Counts, Ended, Limits};
 use selvedge_session::ip::pipe::{self, Pipe};
 use selvedge_session::ip::stack::{self, Connection, Output, Path};
+use selvedge_session::server_name;
+use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
@@ -46,15 +48,26 @@ pub(super) async fn serve(
             () = shared.ended() => Ok(()),
         };
     }
-    let opened = tokio::select! {
-        opened = open(shared, flow) => opened,
-        () = shared.ended() => None,
-    };
-    let Some((tunnel, target)) = opened else { return stack::answer(&**shared, first, to).await };
+    // On these ports, one address serves many sites, and the name follows the handshake.
+    let waits_for_name = matches!(to.port(), 80 | 443) && shared.exit_to(to.ip()).is_some();
+    let mut opened = None;
+    if !waits_for_name {
+        opened = tokio::select! {
+            opened = open(shared, flow, "") => opened,
+            () = shared.ended() => None,
+        };
+        if opened.is_none() {
+            return stack::answer(&**shared, first, to).await;
+        }
+    }
     let (ours, mut theirs) = pipe::pair();
     let broken = CancellationToken::new();
     let sent = CancellationToken::new();
     let session = async {
+        if waits_for_name {
+            opened = Box::pin(open_by_name(shared, flow, &mut theirs)).await;
+        }
+        let Some((tunnel, target)) = opened else { return broken.cancel() };
         let mut tunnel = tunnel.telling(sent.clone());
         let limits = Limits { cut: Some(&broken), ..Limits::default() };
         let ended = copy::pump(&mut theirs, &mut tunnel, &Counts::default(), limits).await;
@@ -63,7 +76,7 @@ pub(super) async fn serve(
             broken.cancel();
         }
         drop(theirs);
-        if matches!(ended, Ended::Second(_)) && !tunnel.is_direct() {
+        if matches!(ended, Ended::Second(_)) && !tunnel.is_direct() && shared.exit_to(to.ip()).is_none() {
             let session = tunnel.session();
             drop(tunnel);
             let reason = shared.client.ending(session).await;
@@ -83,9 +96,21 @@ pub(super) async fn serve(
     }
 }
 
+/// Like [`open`], once the program has said which server it wants.
+async fn open_by_name(shared: &Shared, flow: Flow, program: &mut Pipe) -> Option<(Tunnel, String)> {
+    let (first, name) = server_name::read(program, flow.1.port()).await;
+    let (mut tunnel, target) = open(shared, flow, &name).await?;
+    tunnel.write_all(&first).await.ok()?;
+    tunnel.flush().await.ok()?;
+    Some((tunnel, target))
+}
+
 /// Connects to what an address stands for, and names that; none if the program is to be refused.
-async fn open(shared: &Shared, (from, to): Flow) -> Option<(Tunnel, String)> {
+async fn open(shared: &Shared, (from, to): Flow, server_name: &str) -> Option<(Tunnel, String)> {
     let client = shared.client.forwarding_from(shared.admit(crate::Transport::Tcp, (from, to))?.forwarded_from);
+    if let Some(exit) = shared.exit_to(to.ip()) {
+        return Some((Box::pin(shared.open_outside(exit, &client, (from, to), server_name)).await?, to.to_string()));
+    }
     if let Some(page) = shared.sign_in_page((from, to)).await {
         return Some((Tunnel::direct(page), to.to_string()));
     }

@@ -340,11 +340,7 @@ impl Body {
             Self::ApproveDevice(_) | Self::ChangePassword(_) => 5,
             Self::ChangeUser(ChangeUser { change: Some(UserChange::Owner(_) | UserChange::Merge(_)), .. }) => 5,
             Self::SetLimit(set) if set.limit >= crate::limits::Limit::HistoryDays as i32 => 5,
-            Self::Apply(apply)
-                if apply.puts.iter().flat_map(|put| &put.object).any(crate::spec::Object::needs_version_5) =>
-            {
-                5
-            }
+            Self::Apply(apply) if apply.puts.iter().any(super::ApplyPut::needs_version_5) => 5,
             Self::SignOutUser(_)
             | Self::AdoptMade(_)
             | Self::SetEndDate(_)

@@ -49,6 +49,13 @@ impl ApplyPut {
         Self { object: Some(object), compiled, secrets: Vec::new() }
     }
 
+    /// Returns true if it has a field that cluster version 5 added, or is about the egress of users.
+    pub(super) fn needs_version_5(&self) -> bool {
+        let template = self.compiled.as_ref().and_then(|it| serde_json::from_str(&it.template).ok());
+        self.object.as_ref().is_some_and(spec::Object::needs_version_5)
+            || template.is_some_and(|template| crate::policy::is_about_user_egress(&template))
+    }
+
     /// Returns true if it has a kind, protocol or condition that rules version 4 added.
     pub(super) fn needs_version_4(&self) -> bool {
         if matches!(&self.object, Some(spec::Object::Directory(it)) if it.is_github()) {

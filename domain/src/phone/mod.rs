@@ -68,7 +68,7 @@ impl PhoneAccess {
     fn includes(&self, segment: &Segment) -> bool {
         let is_listed = self.applications.contains(&segment.id())
             || segment.groups.iter().any(|group| self.application_groups.contains(group));
-        !segment.internet && (self.all_applications || is_listed)
+        (!segment.internet || segment.is_for_clients()) && (self.all_applications || is_listed)
     }
 }
 
@@ -141,7 +141,7 @@ impl State {
         };
         self.sharing::<Segment>(&Segment::with_networks())
             .iter()
-            .filter(|row| !row.disabled && access.includes(row) && is_permitted(row))
+            .filter(|row| !row.disabled && !row.internet && access.includes(row) && is_permitted(row))
             .flat_map(|row| &row.networks)
             .filter_map(|text| parse_network(text))
             // A default route would cut the phone off from the internet, and so from its identity provider.

@@ -67,6 +67,9 @@ pub struct Context {
     /// The client says that the connection comes from a container, a virtual machine or another machine.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub forwarded: bool,
+    /// The connector group that the client has chosen as its exit, if the request is to go through that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exit: Option<Id>,
 }
 
 /// An approval of a user's request for access to a segment.
@@ -193,6 +196,7 @@ impl Context {
             same_server,
             unknown,
             forwarded,
+            exit,
         } = self;
         (auth_time_ms, device, source) == (&later.auth_time_ms, &later.device, &later.source)
             && (broker_region, country, client_type) == (&later.broker_region, &later.country, &later.client_type)
@@ -200,7 +204,7 @@ impl Context {
             && (claims, omitted, approvals) == (&later.claims, &later.omitted, &later.approvals)
             && (elsewhere, same_server) == (&later.elsewhere, &later.same_server)
             && (auth_methods, auth_levels) == (&later.auth_methods, &later.auth_levels)
-            && (resolved, unknown, forwarded) == (&later.resolved, &later.unknown, &later.forwarded)
+            && (resolved, unknown, forwarded, exit) == (&later.resolved, &later.unknown, &later.forwarded, &later.exit)
     }
 
     /// End of the current hour, in milliseconds since the Unix epoch.

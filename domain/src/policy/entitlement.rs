@@ -31,7 +31,7 @@ pub struct Entitlement {
 /// The policies about one segment.
 pub struct Entitlements<'a> {
     state: &'a State,
-    segments: &'a SegmentIndex,
+    segments: SegmentIndex,
     endpoints: Vec<Endpoint>,
     /// By the name of the policy.
     end_dates: BTreeMap<String, u64>,
@@ -43,7 +43,10 @@ pub struct Entitlements<'a> {
 
 impl<'a> Entitlements<'a> {
     /// Prepares the policies about a segment. The indexes must be those of the state.
-    pub fn new(state: &'a State, segments: &'a SegmentIndex, policies: &PolicyIndex, segment: Id) -> Self {
+    pub fn new(state: &'a State, segments: &SegmentIndex, policies: &PolicyIndex, segment: Id) -> Self {
+        let exit =
+            state.by_id::<Segment>(segment).filter(|it| it.exit).and_then(|it| it.connector_groups.first().copied());
+        let segments = &exit.map_or_else(|| segments.clone(), |group| segments.through_exit(group, None));
         let endpoints = endpoints(state, segments, segment);
         let involved: Vec<Matched> = endpoints.iter().flat_map(|it| segments_of(segments, it)).flatten().collect();
         let mut relevant = policies.about(&resource_scopes(&involved));
@@ -57,7 +60,7 @@ impl<'a> Entitlements<'a> {
         });
         let dated = relevant.iter().filter(|it| it.row.expires_ms != 0);
         let end_dates = dated.map(|it| (it.row.name.clone(), it.row.expires_ms)).collect();
-        Self { state, segments, endpoints, end_dates, for_users, for_workloads }
+        Self { state, segments: segments.clone(), endpoints, end_dates, for_users, for_workloads }
     }
 
     /// Returns true if narrower segments took every host and port that was tried.
@@ -82,7 +85,7 @@ impl<'a> Entitlements<'a> {
 
     /// The same in another state with the same policy revision.
     pub(super) fn candidates_in(&self, state: &State) -> BTreeSet<Principal> {
-        self.endpoints.iter().flat_map(|it| might_reach(state, self.segments, &self.for_users[0], it)).collect()
+        self.endpoints.iter().flat_map(|it| might_reach(state, &self.segments, &self.for_users[0], it)).collect()
     }
 
     /// `None` if the principal cannot reach the segment. Of each login, only the claims count.
@@ -110,12 +113,12 @@ impl<'a> Entitlements<'a> {
         for (endpoint, login) in self.endpoints.iter().flat_map(|it| logins.iter().map(move |login| (it, login))) {
             let context = Context { claims: login.claims.clone(), now_ms, ..Context::default() };
             let mut request = Request { principal, endpoint: endpoint.clone(), context };
-            let best = decide(state, self.segments, &indexes[0], &request);
+            let best = decide(state, &self.segments, &indexes[0], &request);
             request
                 .context
                 .unknown
                 .extend(login.unknown.iter().filter(|fact| matches!(fact, Fact::Attribute(_))).cloned());
-            let worst = decide(state, self.segments, &indexes[1], &request);
+            let worst = decide(state, &self.segments, &indexes[1], &request);
             if best.allowed {
                 found.permits.extend(best.deciding.into_iter().map(|policy| policy.name));
             }
@@ -161,9 +164,10 @@ pub(super) fn port_edges<'a>(host: &Host, segments: impl IntoIterator<Item = &'a
     ports.into_iter().filter_map(endpoint).collect()
 }
 
-/// A name for each pattern; for each network, its first address and the first one after it.
-pub(super) fn sample_hosts(segment: &Segment) -> Vec<Host> {
+/// A name for each pattern; for each network, its first address and the first one after it. An exit adds any other name.
+pub fn sample_hosts(segment: &Segment) -> Vec<Host> {
     use std::net::IpAddr::{V4, V6};
+    let other = segment.exit.then(|| Host::Name("any-other-name.invalid".to_owned()));
     let names = segment.hosts.iter().filter_map(|it| Host::parse(&it.replacen('*', "any-other-name", 1)).ok());
     let addresses = segment.networks.iter().filter_map(|it| parse_network(it)).flat_map(|network| {
         let after = match network.broadcast() {
@@ -172,7 +176,7 @@ pub(super) fn sample_hosts(segment: &Segment) -> Vec<Host> {
         };
         [network.network(), after]
     });
-    names.chain(addresses.map(Host::Address)).collect()
+    names.chain(addresses.map(Host::Address)).chain(other).collect()
 }
 
 /// The segments that an endpoint matches, and the others that contain it.

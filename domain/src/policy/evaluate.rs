@@ -18,7 +18,7 @@ use super::{Context, Fact, PolicyIndex, PolicyRef, Principal, Request, claims, c
 use crate::end_date::has_passed;
 use crate::id::Id;
 use crate::name::Host;
-use crate::segment::{Endpoint, Matched, SegmentIndex};
+use crate::segment::{Endpoint, Fate, Matched, SegmentIndex};
 use crate::state::{IndexKey, State, Table};
 use crate::{Feature, rows};
 
@@ -238,6 +238,7 @@ impl Verdict {
     /// A denial, before anything is evaluated.
     pub(super) fn denial(segments: &SegmentIndex, policies: &PolicyIndex, request: &Request) -> Self {
         let Request { endpoint, context, .. } = request;
+        let segments = &*segments.for_request(context);
         let mut matched = segments.matched(endpoint);
         let (mut covering, mut restricted) = (Vec::new(), Restricted::default());
         if policies.is_cautious() {
@@ -294,8 +295,18 @@ fn prepare<'a>(
         return Err(Reason::ApplicationDisabled);
     }
     if verdict.matched.is_empty() {
-        let host_known = !segments.considered(&request.endpoint).is_empty();
-        return Err(if host_known { Reason::WrongPort } else { Reason::NoSegment });
+        let segments = segments.for_request(&request.context);
+        let considered = segments.considered(&request.endpoint);
+        let is_hidden = segments.is_exit() && considered.iter().any(|it| it.fate == Fate::Hidden);
+        return Err(if considered.is_empty() || is_hidden { Reason::NoSegment } else { Reason::WrongPort });
+    }
+    if let Some(first) = verdict.matched.first().filter(|first| first.internet && subject.kind == "User") {
+        // Without connectors it leaves from gateways only. And whoever owns a public name decides where that leads.
+        let resolved =
+            request.context.resolved.map(|it| Endpoint { host: Host::Address(it.to_canonical()), ..request.endpoint });
+        if first.connector_groups.is_empty() || resolved.is_some_and(|it| segments.is_private(&it)) {
+            return Err(Reason::NoSegment);
+        }
     }
     if !subject.can_request(&verdict.matched) {
         return Err(Reason::NotForPhones);
@@ -642,12 +653,13 @@ impl<'a> Asked<'a> {
         has_passed(loaded.row.expires_ms, self.context.now_ms)
     }
 
-    /// Returns false for permits that must not open the internet (those for any action, and all of them for people), and
+    /// Returns false for permits that must not open the internet (those for any action, and for users those that do not name users), and
     /// for those that do not name an anonymous caller, or that a workload's claims would meet in place of a user's attributes.
     pub fn counts(&self, body: &Body) -> bool {
         match self.subject.kind {
             _ if body.effect == Effect::Forbid => true,
             "Workload" if body.is_about_users && !self.context.claims.is_empty() => false,
+            "User" if self.is_egress => body.names_user_egress,
             kind if self.is_egress => body.names_action && kind == "Workload",
             kind => kind != "Anonymous" || body.names_anonymous,
         }

@@ -285,7 +285,7 @@ fn group_name(state: &State, id: Id) -> Option<String> {
 
 fn segment_traces(segments: &SegmentIndex, request: &Request, verdict: &Verdict) -> Vec<SegmentTrace> {
     let covers = |id: Id| verdict.covering.iter().any(|one| one.segment == id);
-    let considered = segments.considered(&request.endpoint).into_iter();
+    let considered = segments.for_request(&request.context).considered(&request.endpoint).into_iter();
     considered
         .map(|c| SegmentTrace {
             id: c.segment,
@@ -390,6 +390,7 @@ fn trace(state: &State, asked: &Asked<'_>, loaded: &Loaded, entities: &Entities,
         }
         _ => unmet.first().map(|(_, _, unmet)| unmet.clone()).or_else(|| {
             let (part, text) = match asked.is_egress {
+                true if asked.subject.kind == "User" => ("action", "action == Action::\"egress\", for a user or group"),
                 true => ("action", "action == Action::\"egress\", for a workload"),
                 false if asked.subject.kind == "Workload" => ("principal", "principal is Workload"),
                 false => ("principal", "principal is Anonymous"),

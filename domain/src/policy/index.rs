@@ -142,6 +142,8 @@ pub(super) struct Body {
     pub effect: Effect,
     /// Its scope names one or more actions.
     pub names_action: bool,
+    /// See [`is_about_user_egress`].
+    pub names_user_egress: bool,
     /// Its scope says `principal is Anonymous`.
     pub names_anonymous: bool,
     /// It reads attributes of the principal, and names neither a workload nor that type.
@@ -479,6 +481,7 @@ impl Body {
         let reads = rewritten.iter().map(Reads::of).fold(Reads::of(&json), Reads::max);
         let cautious = rewritten.map(|rewritten| set(parse(rewritten)?)).transpose()?;
         let is_unconditional = is_unconditional(&json);
+        let names_user_egress = is_about_user_egress(&json);
         let policy = parse(json)?;
         let effect = policy.effect();
         let names_action = policy.action_constraint() != ActionConstraint::Any;
@@ -489,6 +492,7 @@ impl Body {
             cautious,
             effect,
             names_action,
+            names_user_egress,
             names_anonymous,
             is_about_users,
             is_unconditional,
@@ -496,6 +500,14 @@ impl Body {
             reads,
         })
     }
+}
+
+/// Returns true if a policy's scope has only the action `egress`, and only users. The schema before version 5 refused every such
+/// policy, so no earlier permit opens the internet to users.
+pub(crate) fn is_about_user_egress(policy: &Value) -> bool {
+    let (action, principal) = (&policy["action"], &policy["principal"]);
+    let kind = if principal["op"] == "is" { &principal["entity_type"] } else { &principal["entity"]["type"] };
+    action["op"] == "==" && action["entity"]["id"] == "egress" && (kind == "User" || kind == "Group")
 }
 
 /// Returns true if an expression reads an attribute `name`.

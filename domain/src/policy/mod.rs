@@ -71,7 +71,7 @@ pub use compile::{Error, compile, expand};
 pub use context::{Approval, Attested, CLIENT_TYPES, Claimed, Context, ELSEWHERE, PLATFORMS};
 pub use delegated::{SAME_SERVER, has_possible_aliases, names_to_compare};
 pub(crate) use denied_hosts::DeniedHosts;
-pub use entitlement::{Entitlement, Entitlements};
+pub use entitlement::{Entitlement, Entitlements, sample_hosts};
 pub use evaluate::{Permit, Reason, TIMED_VERDICT_MS_MAX, Verdict, decide};
 pub use expected::{Checked, TestFailure, check_denials, check_expected};
 pub use explain::{
@@ -79,13 +79,14 @@ pub use explain::{
 };
 pub use fact::Fact;
 pub use gaps::{Gap, GapKind, denies_of_networks, gaps};
+pub(crate) use index::is_about_user_egress;
 pub use index::{Broken, PolicyIndex};
 pub(crate) use names::{Effects, directory_of, names_in, resolve, without_names};
 pub use names::{is_there, mistaken, name_now, profiles, rule_now, text_now, unresolved};
 pub use other_routes::other_routes;
 pub use publishing::keep_tests;
 pub(crate) use reach::members;
-pub use reach::{might_be_reached, might_reach, surely_reached, workloads_that_might_reach};
+pub use reach::{has_user_egress, might_be_reached, might_reach, surely_reached, workloads_that_might_reach};
 pub use repeat::{Inputs, changed_profiles};
 pub use schema::{DEREFERENCES_MAX, SCHEMA};
 pub(crate) use short::seconds as parse_seconds;

@@ -19,7 +19,9 @@ pub fn other_routes(state: &State, policies: &PolicyIndex, segment: &Segment) ->
         scopes.extend(other.groups.iter().map(|group| Scope::Entity(*group, "SegmentGroup")));
         policies.about(&scopes).iter().any(|loaded| !loaded.forbids() && !loaded.is_simulated())
     };
-    let others = state.rows::<Segment>().filter(|other| other.id != segment.id && other.internet == segment.internet);
+    let others = state
+        .rows::<Segment>()
+        .filter(|other| other.id != segment.id && other.internet == segment.internet && other.exit == segment.exit);
     let mut routes: Vec<Segment> =
         others.filter(|other| shares_port(other) && may_share_servers(segment, other) && is_permitted(other)).collect();
     // The likeliest come first.

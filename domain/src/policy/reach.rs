@@ -54,6 +54,12 @@ pub fn workloads_that_might_reach(
     workloads.filter(|id| all || scopes.contains(&Scope::Entity(*id, "Workload"))).collect()
 }
 
+/// Returns true if a policy might let some user reach an endpoint on the internet.
+pub fn has_user_egress(segments: &SegmentIndex, policies: &PolicyIndex, endpoint: &Endpoint) -> bool {
+    let about = policies.about(&resource_scopes(&segments.matched(endpoint)));
+    about.iter().any(|it| it.body().is_ok_and(|body| body.effect == Effect::Permit && body.names_user_egress))
+}
+
 /// The segments and segment groups outside which no policy permits a principal anything; `None` if one might anywhere.
 pub fn might_be_reached(state: &State, policies: &PolicyIndex, principal: Principal) -> Option<BTreeSet<Id>> {
     let scopes = Subject::find(state, principal).map(|(subject, _)| subject.scopes()).unwrap_or_default();

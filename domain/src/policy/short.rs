@@ -33,17 +33,23 @@ pub(super) fn cedar(rule: &Rule, allows: bool) -> Result<String, String> {
         return Err("`allow` needs `groups`, `users` or `workloads`, or `directories` for all their users".into());
     }
     let places = [("Segment", &rule.segments), ("SegmentGroup", &rule.segment_groups)];
-    let (principal, whom) = match rule.anonymous {
+    let (mut principal, whom) = match rule.anonymous {
         true => ("principal is Anonymous".to_owned(), None),
         false if rule.directories.is_empty() => scope("principal", &people),
         false => with_directories(&rule.directories, scope("principal", &people)),
     };
+    let names_users = !(rule.groups.is_empty() && rule.users.is_empty() && rule.directories.is_empty());
+    if allows && names_users && rule.action() == Action::Egress {
+        if !rule.workloads.is_empty() {
+            return Err("`action: egress` needs separate policies for `workloads` and for users".into());
+        }
+        if principal == "principal" {
+            principal.push_str(" is User");
+        }
+    }
     let (resource, place) = scope("resource", &places);
     let effect = if allows { "permit" } else { "forbid" };
     let action = match (rule.action(), allows) {
-        (Action::Egress, _) if !rule.groups.is_empty() || !rule.users.is_empty() || !rule.directories.is_empty() => {
-            return Err("`action: egress` is for `workloads`, not for users or groups".into());
-        }
         (Action::Egress, _) => "action == Action::\"egress\"",
         (Action::Connect, _) | (Action::Unspecified, true) => "action == Action::\"connect\"",
         (Action::Unspecified | Action::Talk, _) => "action",

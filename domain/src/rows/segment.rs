@@ -90,6 +90,12 @@ pub struct Segment {
     /// Destinations on the internet, for the action `egress`. Without connector groups, traffic leaves from the gateway.
     #[prost(bool, tag = "13")]
     pub internet: bool,
+    /// It matches only requests through the exit of its one connector group. Since version 5.
+    #[prost(bool, tag = "41")]
+    pub exit: bool,
+    /// Allowed sessions are recorded without their destination. Since version 5.
+    #[prost(bool, tag = "42")]
+    pub hide_destinations: bool,
     /// See [`Segment::hold_ms`].
     #[prost(uint32, optional, tag = "14")]
     pub hold_s: Option<u32>,
@@ -161,6 +167,11 @@ impl Segment {
         Shared::awaited("JoinRule", rule)
     }
 
+    /// Returns true if users' clients resolve its names and route its networks.
+    pub fn is_for_clients(&self) -> bool {
+        !self.exit && !self.connector_groups.is_empty()
+    }
+
     /// Returns true if it is no longer published, and is kept only because something names it.
     pub fn is_withdrawn(&self) -> bool {
         !self.published_by.is_empty() && self.hosts.is_empty()
@@ -224,6 +235,8 @@ impl Segment {
             weights: self.connector_groups.iter().zip(&self.weights).filter_map(weight).collect(),
             owners: self.owners.iter().map(|owner| name_now(state, owner)).collect(),
             internet: self.internet,
+            exit: self.exit,
+            hide_destinations: self.hide_destinations,
             hold_s: self.hold_s,
             offline_for: crate::offline::setting_text(self.offline_ms),
             regions: self.regions.clone(),

@@ -8,6 +8,7 @@ mod cases;
 mod checks;
 mod commands;
 mod effects;
+mod egress;
 mod event_json;
 mod evidence;
 mod group_files;

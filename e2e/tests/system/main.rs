@@ -23,6 +23,7 @@ mod end_dates;
 mod end_users;
 mod enrolled;
 mod event_consumer;
+mod exits;
 mod front_ends;
 mod gateway;
 mod gitea;

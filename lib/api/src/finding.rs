@@ -52,6 +52,7 @@ kinds! {
     BackupLocal = "backup_local", Broker, Visible;
     BackupNoKey = "backup_no_key", Broker, Visible;
     BackupOverdue = "backup_overdue", Broker, Visible;
+    BlockListUnreadable = "block_list_unreadable", Machine, Masked;
     BrokerCutOff = "broker_cut_off", Broker, Visible;
     BrokerDetour = "broker_detour", Broker, Visible;
     BrokerLags = "broker_lags", Broker, Masked;
@@ -84,6 +85,7 @@ kinds! {
     DiskFull = "disk_full", Broker, Visible;
     DiskSlow = "disk_slow", Broker, Masked;
     EdgeUnreachable = "edge_unreachable", Broker, Visible;
+    ExitNotEnabled = "exit_not_enabled", Connector, Masked;
     GatewayOffline = "gateway_offline", Gateway, Visible;
     GroupsWithSameName = "groups_with_same_name", Cluster, Visible;
     IdentitiesQuarantined = "identities_quarantined", Cluster, Visible;

@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use ipnet::IpNet;
+use selvedge_types::networks::SERVERS_PREFIX_MIN;
 
 /// Ranges that a wider rule never opens: the rule's network must lie within the range.
 const SPECIAL: &[(&str, &str)] = &[
@@ -128,6 +129,12 @@ impl Allow {
     /// Returns true if any rule has `target`, however special that is.
     pub fn lists(&self, target: SocketAddr) -> bool {
         self.rules.iter().any(|rule| rule.matches(target.ip().to_canonical(), target.port()))
+    }
+
+    /// Like [`Self::lists`], without the rules that are so wide that they stand for the internet.
+    pub fn lists_server(&self, target: SocketAddr) -> bool {
+        let mut narrow = self.rules.iter().filter(|rule| rule.network.prefix_len() >= SERVERS_PREFIX_MIN);
+        narrow.any(|rule| rule.matches(target.ip().to_canonical(), target.port()))
     }
 
     /// An address with one port of each rule that has it.

@@ -88,6 +88,10 @@ pub struct End {
     pub ways: Ways,
     /// Why this machine cannot do its work; empty if it can. Brokers are told.
     pub trouble: Mutex<String>,
+    /// Which block lists cannot be read; empty if all can.
+    pub block_list_trouble: Mutex<String>,
+    /// A connector announces that it is an exit. Set before its streams start.
+    pub is_exit: std::sync::atomic::AtomicBool,
     /// The private zones; none until a broker has sent them.
     pub zones: watch::Sender<Option<Zones>>,
     /// What a portal presents; `None` until a broker has said so.
@@ -158,6 +162,8 @@ impl End {
             via,
             ways: Ways::default(),
             trouble: Mutex::default(),
+            block_list_trouble: Mutex::default(),
+            is_exit: false.into(),
             zones: watch::Sender::new(None),
             portal_settings: watch::Sender::new(None),
             branding: watch::Sender::new(Branding::default()),
@@ -247,8 +253,10 @@ impl End {
                 feature::INSTANCES,
                 feature::OFFLINE,
             ]
+            .into_iter()
+            .chain(self.is_exit.load(Ordering::Acquire).then_some(feature::EXIT))
             .map(str::to_owned)
-            .into(),
+            .collect(),
             instance: self.instance.to_vec(),
             role: self.spiffe.kind().to_string(),
             position,

@@ -6,6 +6,7 @@
 
 pub mod allow;
 pub mod authorities;
+pub mod block_list;
 mod checkpoint;
 pub mod clock;
 pub mod contact;

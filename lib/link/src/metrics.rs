@@ -16,6 +16,10 @@ pub const SESSIONS_PAUSED: &str = "selvedge_connector_paused_sessions";
 pub const PARKED_HOPS: &str = "selvedge_connector_parked_hops";
 /// Counter: local connections refused by a front end, by `reason`.
 pub const FRONT_REFUSED: &str = "selvedge_client_front_refused_total";
+/// Gauge: names and networks in a block list, by `list`.
+pub(crate) const BLOCK_LIST_ENTRIES: &str = "selvedge_end_block_list_entries";
+/// Counter: connections and DNS queries that a block list has refused, by `list`.
+pub(crate) const BLOCKED: &str = "selvedge_end_blocked_total";
 
 /// Counter: reloads of the configuration file, by `outcome`.
 pub(crate) const RELOADS: &str = "selvedge_end_reloads_total";

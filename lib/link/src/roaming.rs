@@ -1,6 +1,6 @@
 //! Notices when this machine has moved to another network, or has slept.
 
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use selvedge_proto::clock::{awake_ms, boot_ms};
@@ -27,9 +27,7 @@ impl Route {
 
 /// Asks the routing table; sends nothing.
 fn source(to: SocketAddr) -> Option<IpAddr> {
-    let any: IpAddr = if to.is_ipv4() { [0_u8; 4].into() } else { [0_u8; 16].into() };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect(to).and_then(|()| socket.local_addr()).ok().map(|local| local.ip())
+    Some(selvedge_proto::outbound::mark::udp_socket(to).ok()?.local_addr().ok()?.ip())
 }
 
 /// Compares the clock that counts sleep with the one that does not.

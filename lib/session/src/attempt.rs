@@ -275,6 +275,7 @@ async fn once(
         source: client.source_text(),
         grant: client.2.to_vec(),
         forwarded: client.3.clone(),
+        exit: client.5.map(|route| (client.exit().unwrap_or_default().to_owned(), route.dialled)),
         resumable: true,
         may_be_offline: true,
         resume: None,
@@ -412,6 +413,9 @@ pub(super) fn refusal(host: &str, node: u64, refused: &OpenRefused) -> Failure {
     debug!(%code, denial = refused.denial, "refused");
     let host = host.to_owned();
     match code {
+        SessionCode::Refused if !refused.remedy.is_empty() => {
+            Failure::Final(Error::Blocked { host, list: refused.remedy.clone() })
+        }
         SessionCode::Refused | SessionCode::NoSuchName => {
             Failure::Final(Error::NoSuchName { host, denial: refused.denial.clone(), help: None })
         }

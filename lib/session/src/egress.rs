@@ -90,6 +90,13 @@ impl Client {
         }
     }
 
+    /// Tells the brokers which block lists cannot be read.
+    pub fn set_block_list_trouble(&self, trouble: String) {
+        if let Ok(own) = self.own() {
+            *own.end.block_list_trouble.lock() = trouble;
+        }
+    }
+
     /// Asks about a connection of that workload. Without a server name, `resolved` are names that have its address.
     pub async fn egress(
         &self,
@@ -99,18 +106,42 @@ impl Client {
         check: NameCheck,
         resolved: Vec<String>,
     ) -> Result<Way, Error> {
-        let own = self.own()?;
-        let ask = Egress {
-            request: 0,
+        self.ask_egress(to, Egress { check: check.into(), resolved, ..self.egress_to(to, transport, name) }).await
+    }
+
+    /// The same for a connection that a block list has. The broker records that, unless it leads to a private application.
+    pub async fn blocked_egress(
+        &self,
+        to: SocketAddr,
+        transport: Transport,
+        name: &str,
+        resolved: Vec<String>,
+        blocked_by: String,
+    ) -> Result<Way, Error> {
+        let code = SessionCode::NotAllowed;
+        match self.ask_egress(to, Egress { resolved, blocked_by, ..self.egress_to(to, transport, name) }).await? {
+            Way::Session(host) => return Ok(Way::Session(host)),
+            // From a broker that does not know block lists.
+            Way::Direct(mut permit) => permit.code = code,
+            Way::CheckName => {}
+        }
+        Err(Error::Session { host: to.ip().to_string(), code })
+    }
+
+    fn egress_to(&self, to: SocketAddr, transport: Transport, name: &str) -> Egress {
+        Egress {
             source: self.source_text(),
             address: to.ip().to_string(),
             port: to.port().into(),
             transport: attempt::on_wire(transport),
             name: name.to_owned(),
-            check: check.into(),
-            resolved,
-        };
-        let host: &str = if name.is_empty() { &ask.address } else { name };
+            ..Egress::default()
+        }
+    }
+
+    async fn ask_egress(&self, to: SocketAddr, ask: Egress) -> Result<Way, Error> {
+        let own = self.own()?;
+        let host: &str = if ask.name.is_empty() { &ask.address } else { &ask.name };
         let (own, ask) = (&own, &ask);
         let caller = self.caller();
         attempt::retried(self, (host, to.port()), move |avoid| async move {

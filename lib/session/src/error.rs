@@ -18,6 +18,14 @@ pub enum Error {
         /// The organisation's help contact.
         help: Option<String>,
     },
+    /// A policy allows it, but a connector's or gateway's block list has it.
+    #[error("`{host}` is on the block list `{list}`")]
+    Blocked {
+        /// The requested host.
+        host: String,
+        /// The name of the list.
+        list: String,
+    },
     /// Outside the private zones, so brokers are not asked about it.
     #[error("`{0}` is not in any private zone: connect to it directly")]
     NotPrivate(String),
@@ -158,7 +166,11 @@ impl Error {
     /// Returns 1 if access is denied or the name does not exist, 2 for everything else.
     pub fn exit_code(&self) -> u8 {
         match self {
-            Self::NoSuchName { .. } | Self::Posture { .. } | Self::Approval { .. } | Self::StepUp { .. } => 1,
+            Self::NoSuchName { .. }
+            | Self::Blocked { .. }
+            | Self::Posture { .. }
+            | Self::Approval { .. }
+            | Self::StepUp { .. } => 1,
             _ => 2,
         }
     }

@@ -15,6 +15,7 @@ mod echo;
 pub mod egress;
 mod endings;
 mod error;
+mod exit;
 mod handshake;
 mod hop;
 pub mod ip;
@@ -33,6 +34,7 @@ pub mod refusals;
 mod reopen;
 mod roaming;
 mod scope;
+pub mod server_name;
 mod setup;
 mod sign_in;
 mod source;
@@ -77,7 +79,7 @@ pub use platform::Platform;
 pub use scope::Scope;
 pub use setup::Setup;
 pub use sign_in::{LoggedIn, Options as SignInOptions, login, logout};
-pub use status::Status;
+pub use status::{ExitStatus, Status};
 pub use tunnel::Tunnel;
 
 use local::{Guest, Running};
@@ -119,6 +121,8 @@ pub struct Client(
     Option<String>,
     /// Later addresses of that phone.
     Option<tokio::sync::watch::Receiver<IpAddr>>,
+    /// Set if its sessions go through the exit.
+    Option<exit::Route>,
 );
 
 struct Inner {
@@ -134,6 +138,8 @@ struct Inner {
     finding: tokio::sync::Mutex<()>,
     /// The zones that another client last reported. After taking over, they apply until a broker sends its own.
     borrowed_zones: Mutex<Option<Zones>>,
+    /// See [`Client::use_exit`].
+    exit: std::sync::OnceLock<String>,
     platform: Platform,
     turns: Turns,
     budgets: Recent<Caller, RetryBudget>,
@@ -246,6 +252,7 @@ impl Client {
                 last_stall: None.into(),
                 finding,
                 borrowed_zones: Mutex::default(),
+                exit: Default::default(),
                 platform,
                 turns,
                 budgets: Recent::new(RetryBudget::new),
@@ -258,17 +265,18 @@ impl Client {
             Bytes::new(),
             None,
             None,
+            None,
         ))
     }
 
     /// A gateway's client that speaks for the workload with this address.
     pub fn speaking_for(&self, workload: IpAddr) -> Self {
-        Self(self.0.clone(), Some(workload), Bytes::new(), None, None)
+        Self(self.0.clone(), Some(workload), Bytes::new(), None, None, None)
     }
 
     /// A client whose sessions are recorded as forwarded from this interface, if there is one.
     pub fn forwarding_from(&self, interface: Option<String>) -> Self {
-        Self(self.0.clone(), self.1, self.2.clone(), interface, self.4.clone())
+        Self(self.0.clone(), self.1, self.2.clone(), interface, self.4.clone(), self.5)
     }
 
     /// Returns true if a broker has sent this process the private zones.
@@ -377,6 +385,9 @@ impl Client {
     /// Explains the decision about a target, as far as policy discloses it. Without a port, about every port that the
     /// user may use at this host. With a `plea`, also requests the approval that access lacks.
     pub async fn why(&self, host: &str, port: Option<u16>, plea: Option<Plea>) -> Result<String, Error> {
+        if let Some(exit) = self.exit_for(host).await {
+            return self.own()?.why(host, port, plea, exit).await;
+        }
         let mut text = self.explanation(host, port, plea).await?;
         let passed = self.passed_on(host).await;
         if !passed.is_empty()
@@ -408,7 +419,7 @@ impl Client {
             return Err(Error::NotPrivate(host.to_owned()));
         }
         match self.source().await? {
-            Source::Own(own) => own.why(host, port, plea).await,
+            Source::Own(own) => own.why(host, port, plea, "").await,
             Source::Guest => self.guest().await?.why(host, port, plea).await,
         }
     }

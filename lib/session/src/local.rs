@@ -113,6 +113,8 @@ struct Opening {
     program: Option<String>,
     #[serde(default)]
     forwarded: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    exit: Option<(String, Option<std::net::IpAddr>)>,
     #[serde(default)]
     resumable: bool,
     #[serde(default)]
@@ -261,10 +263,12 @@ async fn answer(own: &Arc<Own>, places: &Semaphore, stream: Accepted) -> io::Res
             own.adopt(grant).await;
             Reply::Adopted
         }
-        Question::Why { host, port, any_port, plea } => match own.why(&host, (!any_port).then_some(port), plea).await {
-            Ok(text) => Reply::Why(text),
-            Err(error) => Reply::Failed(error.to_string()),
-        },
+        Question::Why { host, port, any_port, plea } => {
+            match own.why(&host, (!any_port).then_some(port), plea, "").await {
+                Ok(text) => Reply::Why(text),
+                Err(error) => Reply::Failed(error.to_string()),
+            }
+        }
         Question::Resolve { name } => match own.resolve(&name, false, Origin::default()).await {
             Ok(resolved) => Reply::Resolved(resolved.map(|resolved| resolved.address)),
             Err(Error::LookupBusy) => Reply::LookupBusy,
@@ -308,6 +312,7 @@ async fn open(
         avoid,
         program,
         forwarded,
+        exit,
         resumable,
         may_be_offline,
         backs_off,
@@ -321,6 +326,7 @@ async fn open(
         initiator,
         program,
         forwarded,
+        exit,
         source,
         grant,
         resumable,
@@ -422,6 +428,7 @@ impl Guest {
             initiator,
             program,
             forwarded,
+            exit,
             resumable,
             may_be_offline,
             resume,
@@ -436,6 +443,7 @@ impl Guest {
             avoid,
             program,
             forwarded,
+            exit,
             resumable,
             may_be_offline,
             backs_off: true,

@@ -1,7 +1,7 @@
 //! Who answers for a name: brokers, or the machine's other name servers.
 
 use selvedge_proto::control::Zones;
-use selvedge_types::name::is_in_zone;
+use selvedge_types::name::{is_below, is_in_zone};
 
 /// Domains that clouds and container runtimes answer for. A zone `internal` leaves their names to them.
 const OTHERS_INTERNAL: [&str; 6] =
@@ -23,6 +23,7 @@ impl Scope {
     pub fn of(name: &str, known: &Zones, is_shared: bool) -> Self {
         let zone = known.zones.iter().filter(|zone| is_in_zone(name, zone)).max_by_key(|zone| zone.len());
         match zone {
+            _ if !is_shared && Self::is_internet(name, known) => Self::Private,
             Some(zone) if known.pass.contains(zone) => Self::Pass,
             Some(zone) if zone == "internal" && OTHERS_INTERNAL.iter().any(|other| is_in_zone(name, other)) => {
                 Self::Pass
@@ -39,6 +40,11 @@ impl Scope {
             None => Self::Public,
         }
     }
+
+    /// Returns true if a name is that of an internet application.
+    pub(crate) fn is_internet(name: &str, known: &Zones) -> bool {
+        known.internet.iter().any(|host| host.strip_prefix("*.").map_or(host == name, |domain| is_below(name, domain)))
+    }
 }
 
 #[cfg(test)]
@@ -48,7 +54,10 @@ mod tests {
     #[test]
     fn a_wildcard_without_a_zone_and_the_names_of_clouds_are_tried_at_both() {
         let known = Zones { zones: vec!["internal".into()], wildcards: vec!["corp.test".into()], ..Zones::default() };
+        let known = Zones { internet: vec!["*.crm.test".into()], ..known };
         for (name, scope) in [
+            ("eu.crm.test", Scope::Private),
+            ("crm.test", Scope::Public),
             ("crm.internal", Scope::Private),
             ("host.docker.internal", Scope::Pass),
             ("ip-10-0-0-1.eu-west-1.compute.internal", Scope::Pass),

@@ -39,6 +39,12 @@ pub struct Setup {
     /// The local network's sign-in pages, which are reached directly although their addresses are routed.
     #[serde(default)]
     pub bypassed: Vec<SocketAddr>,
+    /// The connector group through which all other traffic goes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exit: Option<String>,
+    /// Why the exit does not work, so that the internet is blocked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exit_problem: Option<String>,
 }
 
 impl fmt::Display for Setup {
@@ -70,6 +76,7 @@ impl fmt::Display for Setup {
         if self.offline && self.resolver.is_some() {
             writeln!(f, "hint         if this network's sign-in page does not open, use `client bypass URL`")?;
         }
+        self.exit_problem.iter().try_for_each(|problem| writeln!(f, "blocked      {problem}"))?;
         self.overlaps.iter().try_for_each(|overlap| writeln!(f, "overlap      {overlap}"))?;
         self.problem.iter().try_for_each(|problem| writeln!(f, "problem      {problem}"))
     }

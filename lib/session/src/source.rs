@@ -26,6 +26,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
+use super::ExitStatus;
 use super::attempt::{Failure, refusal};
 use super::egress::Cuts;
 use super::endings::Endings;
@@ -80,6 +81,8 @@ pub(super) struct Wish {
     pub(super) program: Option<String>,
     /// The interface that the connection was forwarded from.
     pub(super) forwarded: Option<String>,
+    /// The connector group whose exit it goes through, and the address that the program has dialled.
+    pub(super) exit: Option<(String, Option<std::net::IpAddr>)>,
     /// Address of the workload that a gateway speaks for, or of the browser that a portal speaks for; else empty.
     pub(super) source: String,
     /// That browser's grant.
@@ -385,7 +388,13 @@ impl Own {
     }
 
     /// Without a port, asks about every port that the user may use. `plea` requests the approval that access lacks.
-    pub(super) async fn why(&self, host: &str, port: Option<u16>, plea: Option<Plea>) -> Result<String, Error> {
+    pub(super) async fn why(
+        &self,
+        host: &str,
+        port: Option<u16>,
+        plea: Option<Plea>,
+        exit: &str,
+    ) -> Result<String, Error> {
         let Plea { reason, life_ms } = plea.clone().unwrap_or_default();
         let why = Why {
             request: 0,
@@ -397,6 +406,7 @@ impl Own {
             reason,
             life_ms,
             list: false,
+            exit: exit.to_owned(),
         };
         let question = |request| from_end::Message::Why(Why { request, ..why.clone() });
         match self.ask_any(host, port.unwrap_or(0), question).await? {
@@ -451,8 +461,12 @@ impl Own {
             grant: origin.grant,
             ..Query::default()
         };
+        self.send_query(query, &lane).await
+    }
+
+    pub(super) async fn send_query(&self, query: Query, lane: &str) -> Result<QueryAnswer, Error> {
         let question = |request| from_end::Message::Query(Query { request, ..query.clone() });
-        match self.ask_patiently(name, &lane, question).await? {
+        match self.ask_patiently(&query.name, lane, question).await? {
             Answer::Records(answer) => Ok(answer),
             _ => Err(another_answer()),
         }
@@ -538,6 +552,8 @@ impl Own {
             wildcards: zones.as_ref().map(|zones| zones.wildcards.clone()).unwrap_or_default(),
             networks: zones.as_ref().map(|zones| zones.networks.clone()).unwrap_or_default(),
             search: zones.as_ref().map(|zones| zones.search.clone()).unwrap_or_default(),
+            internet: zones.as_ref().map(|zones| zones.internet.clone()).unwrap_or_default(),
+            exits: zones.iter().flat_map(|zones| &zones.exits).map(ExitStatus::from).collect(),
             names: zones.map(|zones| zones.names).unwrap_or_default(),
             certificate_expires_ms: expires_ms,
             clock_behind_ms: self.end.clock.behind_ms(),
@@ -610,7 +626,9 @@ fn claims(wish: &Wish) -> HashMap<String, String> {
     let os = (!is_phone(&wish.grant)).then(|| ("os".to_owned(), std::env::consts::OS.to_owned()));
     let program = wish.program.clone().map(|program| ("program".to_owned(), program));
     let forwarded = wish.forwarded.clone().map(|interface| ("forwarded".to_owned(), interface));
-    os.into_iter().chain(program).chain(forwarded).collect()
+    let exit = wish.exit.as_ref().map(|(group, _)| ("exit".to_owned(), group.clone()));
+    let dialled = wish.exit.as_ref().and_then(|(_, address)| Some(("dialled".to_owned(), (*address)?.to_string())));
+    os.into_iter().chain(program).chain(forwarded).chain(exit).chain(dialled).collect()
 }
 
 pub(super) async fn ask(link: &Link, question: impl FnOnce(u64) -> from_end::Message) -> Result<Answer, Error> {

@@ -38,6 +38,12 @@ pub struct Status {
     /// Networks that the user may currently reach.
     #[serde(default)]
     pub networks: Vec<String>,
+    /// Those of `names` and `wildcards` that are on the internet, the latter with `*.`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub internet: Vec<String>,
+    /// The exits that the user may choose.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub exits: Vec<ExitStatus>,
     /// Those of the zones in which names without a dot are looked for.
     #[serde(default)]
     pub search: Vec<String>,
@@ -71,11 +77,37 @@ pub struct Status {
     pub update: Option<UpdateNotice>,
 }
 
+/// An exit that a user may choose.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ExitStatus {
+    /// Name of its connector group.
+    pub group: String,
+    /// The audit log has the hosts of allowed connections.
+    pub records_destinations: bool,
+}
+
+impl From<&selvedge_proto::control::Exit> for ExitStatus {
+    fn from(exit: &selvedge_proto::control::Exit) -> Self {
+        Self { group: exit.group.clone(), records_destinations: exit.records_destinations }
+    }
+}
+
+impl ExitStatus {
+    /// What its users are told about the audit log.
+    pub fn privacy(&self) -> &'static str {
+        if self.records_destinations {
+            "your organisation records every site that you visit"
+        } else {
+            "your organisation records blocked sites, but not the others that you visit"
+        }
+    }
+}
+
 impl Status {
     /// What a broker has said about names; none until one has.
     pub fn known(self) -> Option<Zones> {
-        let Self { zones, names, pass, wildcards, networks, search, .. } = self;
-        Some(Zones { zones: zones?, names, pass, wildcards, networks, search })
+        let Self { zones, names, pass, wildcards, networks, search, internet, .. } = self;
+        Some(Zones { zones: zones?, names, pass, wildcards, networks, search, internet, ..Zones::default() })
     }
 
     /// What to tell the user if none of the attached brokers has a quorum.
@@ -98,8 +130,8 @@ impl Status {
     /// Fills in what was known earlier, if no broker has said anything yet.
     fn or_zones(self, earlier: Option<Zones>) -> Self {
         match earlier.filter(|_| self.zones.is_none()) {
-            Some(Zones { zones, names, pass, wildcards, networks, search }) => {
-                Self { zones: Some(zones), names, pass, wildcards, networks, search, ..self }
+            Some(Zones { zones, names, pass, wildcards, networks, search, internet, .. }) => {
+                Self { zones: Some(zones), names, pass, wildcards, networks, search, internet, ..self }
             }
             None => self,
         }
@@ -183,10 +215,28 @@ impl fmt::Display for Status {
             writeln!(f, "names        {}", self.names.join(" "))?;
         }
         let wildcards: Vec<String> = self.wildcards.iter().map(|domain| format!("*.{domain}")).collect();
-        for (label, list) in [("wildcards", &wildcards), ("networks", &self.networks), ("search", &self.search)] {
+        for (label, list) in [
+            ("wildcards", &wildcards),
+            ("internet", &self.internet),
+            ("networks", &self.networks),
+            ("search", &self.search),
+        ] {
             if !list.is_empty() {
                 writeln!(f, "{label:<12} {}", list.join(" "))?;
             }
+        }
+        for exit in &self.exits {
+            let is_on = self
+                .machine
+                .as_ref()
+                .is_some_and(|setup| setup.exit.as_ref().is_some_and(|it| it.eq_ignore_ascii_case(&exit.group)));
+            writeln!(
+                f,
+                "exit         {} ({}): {}",
+                exit.group,
+                if is_on { "in use" } else { "available" },
+                exit.privacy()
+            )?;
         }
         for broker in &self.brokers {
             let rtt_ms = broker.rtt_us as f64 / 1_000.0;

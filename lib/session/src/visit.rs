@@ -27,12 +27,12 @@ impl Client {
     pub fn for_browser(&self, address: IpAddr, grant: Bytes) -> Self {
         // A browser chooses its cookie, and a phone's grant is only a public key.
         let grant = if is_phone(&grant) { Bytes::new() } else { grant };
-        Self(self.0.clone(), Some(address), grant, None, None)
+        Self(self.0.clone(), Some(address), grant, None, None, None)
     }
 
     /// A portal's client that speaks for the phone with this outer address and WireGuard key.
     pub fn for_phone(&self, address: IpAddr, public_key: &[u8; 32]) -> Self {
-        Self(self.0.clone(), Some(address), selvedge_proto::phone::grant(public_key), None, None)
+        Self(self.0.clone(), Some(address), selvedge_proto::phone::grant(public_key), None, None, None)
     }
 
     /// Asks about the grant of the browser or phone. `reason` is for a request for approval.

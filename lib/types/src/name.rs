@@ -73,6 +73,23 @@ pub fn is_private(address: IpAddr) -> bool {
     }
 }
 
+/// Returns true for a unicast address on the internet. Stricter than the opposite of [`is_private`]: IPv6 addresses that embed
+/// an IPv4 address do not count, because a translator or relay would turn them into that address.
+pub fn is_public(address: IpAddr) -> bool {
+    match address.to_canonical() {
+        IpAddr::V4(v4) => {
+            // Protocol assignments, Azure's metadata service, benchmarking, and multicast or reserved.
+            !is_private(v4.into())
+                && !matches!(v4.octets(), [192, 0, 0, _] | [168, 63, 129, 16] | [198, 18 | 19, ..] | [224..=255, ..])
+        }
+        IpAddr::V6(v6) => match v6.segments() {
+            // Teredo, 6to4 and ISATAP. NAT64's prefixes are outside the global range.
+            [0x2001, 0, ..] | [0x2002, ..] | [.., 0 | 0x200, 0x5efe, _, _] => false,
+            [first, ..] => (0x2000..0x4000).contains(&first),
+        },
+    }
+}
+
 impl Host {
     /// Parses a host as written by a person or program, and converts it to canonical form.
     ///
@@ -187,6 +204,17 @@ pub fn is_in_zone(name: &str, domain: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_spelling_of_a_private_address_is_public() {
+        let others = "10.0.0.1 127.0.0.1 169.254.169.254 100.64.0.1 0.0.0.0 224.0.0.1 255.255.255.255 168.63.129.16 ::1 :: fe80::1 \
+            fd00::1 fec0::1 ff02::1 ::ffff:10.0.0.1 ::10.0.0.1 ::ffff:0:10.0.0.1 64:ff9b::10.0.0.1 64:ff9b:1::a00:1 2002:a00:1::1 \
+            2001:0:4136:e378::f5ff:fffe 2001:db8::5efe:10.0.0.1";
+        assert_eq!(others.split_whitespace().find(|text| is_public(text.parse().unwrap())), None);
+        assert!(
+            ["198.51.100.1", "::ffff:198.51.100.1", "2001:db8::1"].iter().all(|text| is_public(text.parse().unwrap()))
+        );
+    }
 
     #[test]
     fn only_a_complete_reverse_name_stands_for_an_address() {

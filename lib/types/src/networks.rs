@@ -2,6 +2,9 @@
 
 use ipnet::IpNet;
 
+/// Wider networks stand for the internet, not for an application's servers.
+pub const SERVERS_PREFIX_MIN: u8 = 8;
+
 /// The addresses that are in `wanted` but not in `left_out`, as few networks as possible.
 pub fn without(wanted: &[IpNet], left_out: &[IpNet]) -> Vec<IpNet> {
     let (mut parts, mut kept) = (IpNet::aggregate(&wanted.to_vec()), Vec::new());

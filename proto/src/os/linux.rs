@@ -58,6 +58,11 @@ pub fn use_bbr(stream: &tokio::net::TcpStream) -> io::Result<()> {
     socket2::SockRef::from(stream).set_tcp_congestion(b"bbr")
 }
 
+/// Sets a socket's firewall mark, which needs `CAP_NET_ADMIN`.
+pub(crate) fn set_mark(socket: &socket2::Socket, mark: u32) -> io::Result<()> {
+    socket.set_mark(mark)
+}
+
 /// The names in the kernel's list of `available` or `allowed` congestion controls, separated by spaces.
 pub fn congestion_controls(list: &str) -> Option<String> {
     std::fs::read_to_string(format!("/proc/sys/net/ipv4/tcp_{list}_congestion_control")).ok()

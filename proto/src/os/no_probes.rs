@@ -28,3 +28,8 @@ pub fn quiet_for(_socket: RawSocket) -> Option<Duration> {
 pub fn retransmissions(_socket: RawSocket) -> Option<u8> {
     None
 }
+
+/// Fails: sockets have no firewall mark here.
+pub(crate) fn set_mark(_socket: &socket2::Socket, _mark: u32) -> std::io::Result<()> {
+    Err(std::io::ErrorKind::Unsupported.into())
+}

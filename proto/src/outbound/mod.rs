@@ -3,6 +3,7 @@
 //! **Invariant:** every way carries the same bytes, so whom the caller's TLS trusts does not depend on it.
 
 mod bridge;
+pub mod mark;
 mod proxy;
 pub mod race;
 mod system;

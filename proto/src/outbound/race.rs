@@ -39,7 +39,7 @@ pub async fn connect_to_any(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
     let begun = Instant::now();
     let addresses = HISTORY.lock().order(addresses, begun);
     let attempt = |(at, address): (usize, SocketAddr)| async move {
-        TcpStream::connect(address).await.map(|stream| (at, stream))
+        super::mark::connect(address).await.map(|stream| (at, stream))
     };
     let attempts: Vec<_> = addresses.iter().copied().enumerate().map(attempt).collect();
     let (winner, stream) = first(attempts).await.map_err(|errors| {

@@ -15,8 +15,8 @@ use selvedge_e2e::network::sh;
 use selvedge_e2e::sites::{self, within};
 use selvedge_e2e::{Deployment, free_ports, text, wait};
 
-use crate::line::{self, Conditions};
 use crate::set_up;
+use selvedge_benches::line::{self, Conditions};
 
 const USER: (&str, &str) = ("user", "203.0.113.10");
 const APPLICATION: (&str, &str) = ("dc", "203.0.113.11");

@@ -3,7 +3,6 @@
 //! Everything happens in networks of its own.
 
 mod distance;
-mod line;
 mod rathole;
 
 use std::path::{Path, PathBuf};

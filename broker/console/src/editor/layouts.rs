@@ -110,6 +110,30 @@ const SEGMENT: Layout = &[
         ],
     ),
     folded(
+        "Internet",
+        "",
+        &[
+            optional(
+                "internet",
+                "Service on the internet",
+                Flag,
+                "It sees the connectors' address. Its policy needs the traffic “Internet”",
+            ),
+            optional(
+                "exit",
+                "Exit",
+                Flag,
+                "Carries all other traffic of clients that choose this connector group. Needs no host names",
+            ),
+            optional(
+                "hide_destinations",
+                "Hide the exit's destinations",
+                Flag,
+                "Allowed sessions are recorded without host and address",
+            ),
+        ],
+    ),
+    folded(
         "Groups and owners",
         "",
         &[
@@ -167,7 +191,6 @@ const SEGMENT: Layout = &[
             ),
             optional("notify_owners", "Mail the owners when somebody gains or loses access", Flag, ""),
             optional("inclusive", "Also match broader applications for these hosts", Flag, ""),
-            optional("internet", "Internet destinations (egress)", Flag, "For workloads behind gateways"),
         ],
     ),
 ];
@@ -289,7 +312,7 @@ const POLICY: Layout = &[
                 Choice(&[
                     ("", "Private applications (deny rules also cover egress)"),
                     ("connect", "Private applications only"),
-                    ("egress", "Internet egress from workloads"),
+                    ("egress", "Internet (egress)"),
                 ]),
                 "",
             ),

@@ -199,7 +199,7 @@ async fn missing_group(ask: &Ask, object: &Object) -> Result<Option<Object>, Ref
 /// The zones without which clients would not find an object's new hosts. A team lead's come with their delegation.
 async fn missing_zones(visitor: &Visitor, object: &Object, before: Option<&Object>) -> Result<Vec<String>, Refused> {
     let hosts = match object {
-        Object::Segment(segment) if !segment.internet && visitor.scope.is_none() => &segment.hosts,
+        Object::Segment(segment) if !segment.internet && !segment.exit && visitor.scope.is_none() => &segment.hosts,
         Object::Delegation(delegation) => &delegation.hosts,
         _ => return Ok(Vec::new()),
     };

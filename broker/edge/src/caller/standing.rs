@@ -13,7 +13,7 @@ use selvedge_domain::rows::{
     self, AuthorityStanding, Certificate, Device, EnrolKind, Ephemeral, Gateway, JoinRule, PortalToken, Site, User,
     WebApplication, Workload,
 };
-use selvedge_domain::state::Table;
+use selvedge_domain::state::{IndexKey, Table};
 use selvedge_domain::{Id, State};
 use selvedge_proto::control::{LoginGrant, LoginStatus};
 use selvedge_proto::frame::SessionCode;
@@ -317,6 +317,9 @@ pub(crate) struct Caller {
     /// The interface from which the client says that it has forwarded the connection.
     #[serde(default)]
     pub(crate) forwarded: Option<String>,
+    /// The connector group whose exit the request is to go through.
+    #[serde(default)]
+    pub(crate) exit: Option<Id>,
 }
 
 /// Identifies a principal together with its sign-in, token or address behind a gateway.
@@ -361,7 +364,15 @@ impl Caller {
             behind,
             visiting: None,
             forwarded: None,
+            exit: None,
         })
+    }
+
+    /// The same caller through the exit of a connector group. Only clients have exits, and an unknown group matches nothing.
+    pub(crate) fn through_exit(self, state: &State, group: &str) -> Self {
+        let is_client = matches!(self.peer.id.kind(), Kind::Client | Kind::Workload);
+        let group = state.find::<rows::ConnectorGroup>(IndexKey::name(group)).filter(|_| is_client);
+        Self { exit: Some(group.map(|row| row.id()).unwrap_or_default()), ..self }
     }
 
     /// Checks that certificate, login and token are still valid in this state.
@@ -465,6 +476,7 @@ impl Caller {
                 .filter(|claimed| *claimed != Claimed::default()),
             claims: self.joined(state).map(Ephemeral::claims).unwrap_or_default(),
             forwarded: self.forwarded.is_some() && !is_phone,
+            exit: self.exit,
             ..Context::default()
         };
         if self.token().is_some() {

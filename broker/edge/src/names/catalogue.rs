@@ -75,7 +75,7 @@ async fn list(edge: &Arc<Edge>, end: &End) -> Result<Catalogue, &'static str> {
 
 fn of(edge: &Edge, caller: &Caller) -> Catalogue {
     let (state, begun) = (edge.ground.state(), Instant::now());
-    let mut segments: Vec<Segment> = state.rows::<Segment>().filter(|segment| !segment.internet).collect();
+    let mut segments: Vec<Segment> = state.rows::<Segment>().filter(Segment::is_for_clients).collect();
     segments.sort_by(|a, b| a.name.cmp(&b.name));
     let networks_of = |segment: &Segment| -> Vec<_> {
         segment.networks.iter().filter_map(|text| Some(parse_network(text)?.trunc())).collect()

@@ -5,6 +5,7 @@ mod canonical;
 pub(crate) mod catalogue;
 pub(crate) mod echo;
 pub(crate) mod exists;
+pub(crate) mod exit;
 pub(crate) mod forward;
 pub(crate) mod query;
 pub(crate) mod reachable;

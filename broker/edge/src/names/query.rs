@@ -194,6 +194,10 @@ pub(crate) async fn ask_here(edge: &Edge, connector: Id, query: Query) -> Option
     // Anybody can make up names under a wildcard. That must leave room for records, without which nobody logs in to a domain.
     let waiting_max = match query.r#type() {
         _ if query.echo.is_some() => WAITING_MAX / 2,
+        _ if !query.exit.is_empty() && !end.has_feature(selvedge_proto::feature::EXIT) => {
+            return Some(QueryAnswer::default());
+        }
+        _ if !query.exit.is_empty() => WAITING_MAX * 3 / 4,
         RecordType::A => WAITING_MAX * 3 / 4,
         // Lookups succeed without these, so they give way first.
         RecordType::Cname | RecordType::Reverse => WAITING_MAX / 4,

@@ -8,7 +8,7 @@ use ipnet::{IpAdd as _, IpNet};
 use parking_lot::Mutex;
 use selvedge_domain::name::{Host, Pattern};
 use selvedge_domain::rows::{PhoneAccess, PortRange, Segment, Transport};
-use selvedge_domain::segment::{Endpoint, SegmentIndex, parse_network};
+use selvedge_domain::segment::{Endpoint, SERVERS_PREFIX_MIN, SegmentIndex, parse_network};
 use selvedge_domain::state::{Table, TableSnapshot};
 use selvedge_domain::{Id, State, policy};
 
@@ -32,6 +32,8 @@ pub(crate) struct Reachable {
     /// Without `*.`.
     pub(crate) wildcards: Vec<String>,
     pub(crate) networks: Vec<String>,
+    /// The names and wildcards that are on the internet, the latter with `*.`.
+    pub(crate) internet: Vec<String>,
 }
 
 /// Everything that ends may be told, kept until a segment or zone changes.
@@ -45,6 +47,8 @@ struct Listing {
     entries: Vec<(String, Host)>,
     /// One port of each entry.
     endpoints: Vec<Option<Endpoint>>,
+    /// What an end is told of the entries that are on the internet.
+    internet: BTreeSet<String>,
     /// The places of the entries that a permit about a segment or segment group can reach.
     by_resource: BTreeMap<Id, Vec<usize>>,
 }
@@ -74,25 +78,45 @@ pub(crate) fn of(edge: &Edge, end: &End, state: &State) -> (Reachable, u64) {
         caller.principal,
         edge.question(state, caller),
     );
-    let mut usable = |listing: &Listing| {
+    let usable = |listing: &Listing| {
         let examined = listing.within(resources.as_ref()).take(EXAMINED_MAX);
         let usable = examined
             .filter(|at| listing.endpoints[*at].as_ref().is_some_and(&is_sure) || may_use(&listing.entries[*at].1));
         usable.take(NAMES_TOLD_MAX).map(|at| listing.entries[at].0.clone()).collect()
     };
-    let [names, wildcards, networks] = &*edge.candidates.of(state, &indexes.segments);
-    (Reachable { names: usable(names), wildcards: usable(wildcards), networks: usable(networks) }, good_until_ms)
+    let reachable = Reachable::new(&edge.candidates.of(state, &indexes.segments), usable);
+    (reachable, good_until_ms)
 }
 
 /// Everything that phone access covers. Policy is evaluated later, for each phone's queries.
 fn for_phones(edge: &Edge, access: &PhoneAccess, state: &State) -> Reachable {
     let segments = state.rows::<Segment>().map(|segment| segment.id());
     let covered: BTreeSet<Id> = segments.filter(|id| access.covers(state, *id)).collect();
+    let indexes = edge.decider.indexes(state);
+    // Internet applications that only workloads use must not make the phones' DNS depend on brokers.
+    let is_open = |endpoint: &Endpoint| policy::has_user_egress(&indexes.segments, &indexes.policies, endpoint);
     let listed = |listing: &Listing| {
-        listing.within(Some(&covered)).take(NAMES_TOLD_MAX).map(|at| listing.entries[at].0.clone()).collect()
+        let is_listed = |at: &usize| {
+            !listing.internet.contains(&listing.entries[*at].0) || listing.endpoints[*at].as_ref().is_some_and(is_open)
+        };
+        listing
+            .within(Some(&covered))
+            .filter(is_listed)
+            .take(NAMES_TOLD_MAX)
+            .map(|at| listing.entries[at].0.clone())
+            .collect()
     };
-    let [names, wildcards, networks] = &*edge.candidates.of(state, &edge.decider.indexes(state).segments);
-    Reachable { names: listed(names), wildcards: listed(wildcards), networks: listed(networks) }
+    Reachable::new(&edge.candidates.of(state, &indexes.segments), listed)
+}
+
+impl Reachable {
+    fn new(listings: &[Listing; 3], choose: impl FnMut(&Listing) -> Vec<String>) -> Self {
+        let [names, wildcards, networks] = listings.each_ref().map(choose);
+        let exact = names.iter().filter(|name| listings[0].internet.contains(*name)).cloned();
+        let below = wildcards.iter().filter(|domain| listings[1].internet.contains(*domain));
+        let internet = exact.chain(below.map(|domain| format!("*.{domain}"))).collect();
+        Self { names, wildcards, networks, internet }
+    }
 }
 
 impl Candidates {
@@ -108,7 +132,7 @@ impl Candidates {
 fn listings(state: &State, index: &SegmentIndex) -> [Listing; 3] {
     let (mut names, mut wildcards, mut networks) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
     let mut first_ports = BTreeMap::new();
-    for segment in state.rows::<Segment>().filter(|segment| !segment.internet) {
+    for segment in state.rows::<Segment>().filter(Segment::is_for_clients) {
         first_ports.extend(segment.ports.first().map(|range| (segment.id(), *range)));
         for pattern in segment.hosts.iter().filter_map(|host| Pattern::parse(host).ok()) {
             match pattern {
@@ -116,7 +140,9 @@ fn listings(state: &State, index: &SegmentIndex) -> [Listing; 3] {
                 Pattern::Below(domain) => wildcards.insert(domain.clone(), Host::Name(format!("{ANY_LABEL}.{domain}"))),
             };
         }
-        networks.extend(segment.networks.iter().filter_map(|text| parse_network(text)).map(|network| network.trunc()));
+        // Only an exit takes the whole internet, because only that blocks it during an outage.
+        let is_routed = |network: &IpNet| !segment.internet || network.prefix_len() >= SERVERS_PREFIX_MIN;
+        networks.extend(segment.networks.iter().filter_map(|text| parse_network(text)).filter(is_routed));
     }
     let told = |all: BTreeMap<String, Host>| {
         all.into_iter().filter(|(_, host)| !index.in_zone(host) || index.passes(host)).collect()
@@ -131,8 +157,12 @@ impl Listing {
         for (at, (_, host)) in entries.iter().enumerate() {
             index.having(host).into_iter().for_each(|id| by_resource.entry(id).or_default().push(at));
         }
-        let endpoints = entries.iter().map(|(_, host)| first_endpoint(first_ports, index, host)).collect();
-        Self { entries, endpoints, by_resource }
+        let endpoints = Vec::from_iter(entries.iter().map(|(_, host)| first_endpoint(first_ports, index, host)));
+        let is_internet = |endpoint: &Endpoint| index.matched(endpoint).first().is_some_and(|it| it.internet);
+        let internet =
+            entries.iter().zip(&endpoints).filter(|(_, endpoint)| endpoint.as_ref().is_some_and(is_internet));
+        let internet = internet.map(|((told, _), _)| told.clone()).collect();
+        Self { entries, endpoints, internet, by_resource }
     }
 
     /// The places of the entries of some segments and segment groups, or all, in order.

@@ -12,6 +12,7 @@ use aws_lc_rs::digest;
 use selvedge_broker_core::overload::Work;
 use selvedge_domain::command::AssignAddress;
 use selvedge_domain::name::Host;
+use selvedge_domain::policy::Principal;
 use selvedge_domain::rows::{Address, PortRange, Segment, Transport};
 use selvedge_domain::segment::Endpoint;
 use selvedge_domain::state::IndexKey;
@@ -161,7 +162,8 @@ fn address(edge: &Arc<Edge>, caller: &Caller, host: &str, wants_number: bool) ->
         }
         _ => {}
     }
-    if !healthy {
+    // "No such name" would send the user to the public address.
+    if !healthy && !reach.segments().any(|segment| segment.internet) {
         return None;
     }
     let cluster = state.cluster().map(|row| row.cluster_id).unwrap_or_default();
@@ -202,16 +204,18 @@ impl Reach {
     }
 }
 
-/// Evaluates every port that a private segment lists for a host.
+/// Evaluates every port that a segment lists for a host. Only users resolve internet applications through a broker.
 pub(crate) fn reach(edge: &Edge, state: &State, caller: &Caller, host: &Host) -> Reach {
     let indexes = edge.decider.indexes(state);
     let asked = Endpoint { host: host.clone(), port: 443, transport: Transport::Tcp };
+    let is_user = matches!(caller.principal, Principal::User(_));
+    let counts = |segment: &Segment| !segment.internet || (is_user && segment.is_for_clients());
     let mut ranges: Vec<PortRange> = indexes
         .segments
         .considered(&asked)
         .iter()
         .filter_map(|considered| state.by_id::<Segment>(considered.segment))
-        .filter(|segment| !segment.internet)
+        .filter(counts)
         .flat_map(|segment| segment.ports)
         .take(PORTS_ASKED_MAX)
         .collect();
@@ -254,7 +258,7 @@ pub(crate) fn reach(edge: &Edge, state: &State, caller: &Caller, host: &Host) ->
         };
         reach.good_until_ms = reach.good_until_ms.min(verdict.good_until_ms);
         let segment = verdict.segment.filter(|_| verdict.allowed).and_then(|id| state.by_id::<Segment>(id));
-        reach.allowed.extend(segment.filter(|segment| !segment.internet).map(|segment| (range, segment)));
+        reach.allowed.extend(segment.filter(counts).map(|segment| (range, segment)));
     }
     reach
 }
@@ -288,7 +292,11 @@ pub(crate) async fn explain(edge: Arc<Edge>, end: Arc<End>, ask: Why) {
     } else if edge.admits_lookup(end.caller.as_ref()) {
         // Some of the host's ports may be open already.
         first_report::await_report(&edge, &end, |_| true).await;
-        match requested(&edge, &end, &ask).await {
+        let answer = match requested(&edge, &end, &ask).await {
+            None => super::exit::why(&edge, &end, &ask).await,
+            requested => requested,
+        };
+        match answer {
             Some(answer) => answer,
             None if is_missing(&edge, &end, &ask.host).await => MISSING.to_owned(),
             None => why(&edge, &end, &ask),
@@ -313,7 +321,8 @@ async fn is_missing(edge: &Edge, end: &End, host: &str) -> bool {
 
 /// Requests the approval that access lacks, if the user wants that. `None` if it lacks something else.
 async fn requested(edge: &Edge, end: &End, ask: &Why) -> Option<String> {
-    let caller = end.caller.as_ref().filter(|_| ask.request_approval && edge.ground.lease_open())?;
+    let caller = end.caller.clone().filter(|_| ask.request_approval && edge.ground.lease_open())?;
+    let caller = &if ask.exit.is_empty() { caller } else { caller.through_exit(&edge.ground.state(), &ask.exit) };
     caller.check(&edge.ground.state(), edge.ground.now_ms()).ok()?;
     let (host, port) = (Host::parse(&ask.host).ok()?, u16::try_from(ask.port).ok()?);
     approval::request(edge, caller, &Endpoint { host, port, transport: Transport::Tcp }, ask).await

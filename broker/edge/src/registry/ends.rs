@@ -56,7 +56,7 @@ pub(crate) struct Delivery {
     pub(crate) is_reduced: bool,
 }
 
-pub(crate) type MachineVersion = (StreamKey, Option<Id>, bool, String, bool);
+pub(crate) type MachineVersion = (StreamKey, Option<Id>, bool, [String; 2], bool);
 
 /// An attached end.
 pub(crate) struct End {
@@ -112,6 +112,8 @@ pub(crate) struct End {
     pub(crate) listing: tokio::sync::Mutex<()>,
     /// Why a machine says that it cannot do its work; empty if it can.
     pub(crate) trouble: Mutex<String>,
+    /// Which of its block lists cannot be read.
+    pub(crate) block_lists: Mutex<String>,
     /// It says that it does not connect directly.
     pub(crate) is_behind_proxy: std::sync::atomic::AtomicBool,
     /// It uses no outbound proxy, and has announced no hand-over.
@@ -173,6 +175,7 @@ impl End {
             forwards: Buckets::default(),
             pings: Buckets::default(),
             trouble: Mutex::default(),
+            block_lists: Mutex::default(),
             is_behind_proxy: false.into(),
             close_means_exit: false.into(),
             direct_socket: OnceLock::new(),
@@ -194,9 +197,9 @@ impl End {
 
     /// What administrators are shown about it now.
     pub(crate) fn as_machine(&self) -> Option<Machine> {
-        let (_, enforced, rules_too_large, trouble, copied) = self.machine_version();
+        let (_, enforced, rules_too_large, [trouble, block_lists], copied) = self.machine_version();
         let rules = enforced.map(told::position);
-        Some(Machine { trouble, copied, rules, rules_too_large, ..self.machine.get()?.clone() })
+        Some(Machine { trouble, block_lists, copied, rules, rules_too_large, ..self.machine.get()?.clone() })
     }
 
     /// Differs whenever [`End::as_machine`] does, and is much cheaper.
@@ -204,7 +207,13 @@ impl End {
         let rules = self.rules.lock();
         // A stream that lasts shows that the other machine is gone.
         let copied = self.is_copied() && self.since.elapsed() < COPIED_FOR;
-        (self.key, rules.enforced, rules.is_too_large, self.trouble.lock().clone(), copied)
+        (
+            self.key,
+            rules.enforced,
+            rules.is_too_large,
+            [&self.trouble, &self.block_lists].map(|it| it.lock().clone()),
+            copied,
+        )
     }
 
     /// Returns true if it is a server that has announced a feature.

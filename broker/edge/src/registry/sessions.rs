@@ -27,6 +27,9 @@ use crate::limits::Limits;
 use crate::metrics;
 use crate::splice::Counters;
 
+/// Stands for a hidden destination. It is a valid name, so that a recorded decision can still be repeated.
+pub(crate) const HIDDEN_HOST: &str = "hidden.invalid";
+
 /// A session, from its `Open` on.
 pub(crate) struct Session {
     pub(crate) id: u128,
@@ -38,7 +41,7 @@ pub(crate) struct Session {
     /// Set if this leg is admitted without a lease.
     pub(crate) offline: Option<Arc<OfflineGate>>,
     pub(crate) endpoint: Endpoint,
-    /// The real address that a workload has dialled at its gateway.
+    /// The real address that a program has dialled at its gateway, or through its exit.
     pub(crate) dialled: OnceLock<Endpoint>,
     /// What its connector has resolved the name to.
     pub(crate) resolved: Mutex<Option<Resolved>>,
@@ -46,6 +49,10 @@ pub(crate) struct Session {
     pub(crate) compared: Mutex<(Vec<String>, Vec<String>)>,
     /// Set if a policy denies that address.
     pub(crate) denied_address: OnceLock<Box<DeniedAddress>>,
+    /// The connector's block list that has refused it.
+    pub(crate) blocked_by: OnceLock<String>,
+    /// Its destination is neither recorded nor listed.
+    pub(crate) is_hidden: AtomicBool,
     pub(crate) program: Option<String>,
     /// A copy of what its hop will begin with, until the first connector is dialled.
     pub(crate) client_hello: Mutex<Vec<u8>>,
@@ -148,6 +155,8 @@ impl Session {
             compared: Mutex::default(),
             lacking: OnceLock::new(),
             denied_address: OnceLock::new(),
+            blocked_by: OnceLock::new(),
+            is_hidden: AtomicBool::new(false),
             reported: OnceLock::new(),
             setup: OnceLock::new(),
             ended: SetOnce::new(),
@@ -158,6 +167,11 @@ impl Session {
     pub(crate) fn continued(self, leg: Leg, now_ms: u64) -> Self {
         let age = Duration::from_millis(now_ms.saturating_sub(self.started_ms));
         Self { leg, started: self.started.checked_sub(age).unwrap_or(self.started), ..self }
+    }
+
+    /// The host for records and lists.
+    pub(crate) fn shown_host(&self) -> String {
+        if self.is_hidden.load(Ordering::Relaxed) { HIDDEN_HOST.to_owned() } else { self.endpoint.host.to_string() }
     }
 
     /// Bytes from the client and from the application.
@@ -257,7 +271,7 @@ impl From<&Session> for SessionInfo {
             session: session.name(),
             principal: session.caller.principal.to_string(),
             presenter: session.caller.shown_presenter(),
-            host: session.endpoint.host.to_string(),
+            host: session.shown_host(),
             port: session.endpoint.port,
             transport: transport_name(session.endpoint.transport).to_owned(),
             segment: route.segment.map(|id| id.to_string()),
@@ -494,6 +508,7 @@ pub(crate) mod tests {
         let caller = Caller {
             behind: None,
             forwarded: None,
+            exit: None,
             visiting: None,
             peer: Peer {
                 id: SpiffeId::new("demo.test", Kind::Client, &device.to_string()).unwrap(),

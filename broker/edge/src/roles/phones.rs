@@ -50,6 +50,7 @@ impl Edge {
             behind: None,
             visiting: None,
             forwarded: None,
+            exit: None,
         })
     }
 }
@@ -140,7 +141,7 @@ pub(super) fn settings(edge: &Edge, end: &End, state: &State) -> Option<PhoneSet
     })
 }
 
-fn sign_in_hosts(state: &State, public_url: &str) -> Vec<String> {
+pub(crate) fn sign_in_hosts(state: &State, public_url: &str) -> Vec<String> {
     let mut hosts: BTreeSet<String> = hosts_in(public_url).collect();
     for provider in state.rows::<Directory>().filter_map(|directory| directory.login) {
         hosts.extend(hosts_in(&provider.issuer).chain(hosts_in(&provider.saml_metadata)));

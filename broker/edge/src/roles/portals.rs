@@ -69,6 +69,7 @@ impl Edge {
             platform: None,
             behind: None,
             forwarded: None,
+            exit: None,
             visiting: Some(visiting),
         })
     }

@@ -15,7 +15,7 @@ use selvedge_proto::control::{
     self as wire, FromBroker, FromEnd, Hello, LeaseLeft, Ping, Pong, Renewed, UpdateStatus, Upgrade, control_server,
 };
 use selvedge_proto::feature::{
-    AUTHORITIES, DIALLED_ADDRESS, INSTANCES, KEEPS_DIRECT, OFFLINE, PHONES, RESTS, RESUME, RULES_IN_PARTS,
+    AUTHORITIES, DIALLED_ADDRESS, EXIT, INSTANCES, KEEPS_DIRECT, OFFLINE, PHONES, RESTS, RESUME, RULES_IN_PARTS,
     STAYS_ATTACHED, WEB_APPLICATIONS_3,
 };
 use selvedge_proto::frame::SessionCode;
@@ -190,6 +190,7 @@ async fn greet(
             way: printable(&hello.way, TEXT_CHARS_MAX),
             features: [
                 DIALLED_ADDRESS,
+                EXIT,
                 INSTANCES,
                 KEEPS_DIRECT,
                 OFFLINE,
@@ -460,6 +461,9 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
         In::Query(ask) if (is_caller || is_portal) && ask.echo.is_some() => {
             selvedge_proto::spawn(echo::answer(edge.clone(), end.clone(), ask));
         }
+        In::Query(ask) if is_caller && !ask.exit.is_empty() => {
+            selvedge_proto::spawn(crate::names::exit::resolve(edge.clone(), end.clone(), ask));
+        }
         In::Query(ask) if is_caller || is_portal => {
             selvedge_proto::spawn(query::answer(edge.clone(), end.clone(), ask));
         }
@@ -475,7 +479,10 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
         In::Forward(ask) if is_gateway => {
             selvedge_proto::spawn(forward::answer(edge.clone(), end.clone(), ask));
         }
-        In::Trouble(trouble) => *end.trouble.lock() = printable(&trouble.text, TEXT_CHARS_MAX),
+        In::Trouble(trouble) => {
+            *end.trouble.lock() = printable(&trouble.text, TEXT_CHARS_MAX);
+            *end.block_lists.lock() = printable(&trouble.block_lists, TEXT_CHARS_MAX);
+        }
         In::UpdateStatus(status) => end.build.lock().update = Some(printable_update(&status)),
         In::Why(ask) if is_caller => {
             selvedge_proto::spawn(resolve::explain(edge.clone(), end.clone(), ask));

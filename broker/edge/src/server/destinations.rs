@@ -17,8 +17,10 @@ use selvedge_proto::identity::Kind;
 use tokio::sync::Mutex;
 
 use crate::Edge;
+use crate::names::exit;
 use crate::names::reachable::{self, Reachable};
 use crate::registry::ends::End;
+use crate::roles::phones;
 
 /// Maximum number of targets that one connector is told to check.
 const TARGETS_TOLD_MAX: usize = 1_000;
@@ -102,8 +104,12 @@ fn determine(edge: &Edge, end: &End) -> (Out, Version) {
     } else {
         let zones = |is_meant: fn(&Zone) -> bool| state.rows().filter(is_meant).map(|zone| zone.name).collect();
         let (zones, pass, search) = (zones(|_| true), zones(|zone| zone.pass), zones(|zone| zone.search));
-        let (Reachable { names, wildcards, networks }, until_ms) = reachable::of(edge, end, state);
-        (Out::Zones(Zones { zones, names, pass, wildcards, networks, search }), until_ms)
+        let (Reachable { names, wildcards, networks, internet }, until_ms) = reachable::of(edge, end, state);
+        let (exits, exits_until_ms) = exit::usable(edge, end, state);
+        let has_exits = edge.decider.indexes(state).segments.exits().next().is_some();
+        let sign_in_hosts = if has_exits { phones::sign_in_hosts(state, &edge.public_url) } else { Vec::new() };
+        let zones = Zones { zones, names, pass, wildcards, networks, search, internet, exits, sign_in_hosts };
+        (Out::Zones(zones), until_ms.min(exits_until_ms))
     };
     let mut bytes = Vec::new();
     message.encode(&mut bytes);
@@ -140,8 +146,13 @@ fn targets(state: &State, connector: Id) -> Targets {
     let group = state.by_id::<rows::Connector>(connector).and_then(|row| row.group);
     let reached =
         state.rows::<Segment>().filter(|segment| group.is_some_and(|g| segment.connector_groups.contains(&g)));
+    let reached = Vec::from_iter(reached);
     let serves_offline = offline::served_by(state, connector, &offline::applications(state)).next().is_some();
     let mut all = Targets { offline: serves_offline || offline::has_grant(state, connector), ..Targets::default() };
+    if reached.iter().any(|segment| segment.exit) {
+        let hosts = reached.iter().filter(|segment| !segment.internet).flat_map(|segment| &segment.hosts);
+        all.private_hosts = hosts.filter(|host| !host.starts_with('*')).take(TARGETS_TOLD_MAX).cloned().collect();
+    }
     let mut left = TARGETS_TOLD_MAX;
     for segment in reached {
         let targets = match segment.health_checks() {

@@ -166,12 +166,15 @@ pub(crate) async fn carry(edge: &Arc<Edge>, end: &Arc<End>, open: &Open, admitte
     if let Ended::Failed(code) = ended {
         tracing::Span::current().record("code", code.as_str());
         let denial = Denial::new(edge, &session.caller, open, &open.traceparent, dequeued).ok();
-        let refused = match denial.zip(session.denied_address.get()) {
-            Some((denial, denied)) => Box::pin(denial.by_address(&edge.ground.state(), denied)).await,
-            None if open.on_spare && may_help_to_retry(code, pairs.len() > 1) => Refused::caller(SessionCode::NoSpare),
-            None if code == SessionCode::Busy => Refused { retry_after_ms: BUSY_PATH_RETRY_MS, ..Refused::busy() },
-            None => Refused::caller(code),
+        let state = edge.ground.state();
+        let refused = match (denial, session.denied_address.get(), session.blocked_by.get()) {
+            (Some(denial), Some(denied), _) => Box::pin(denial.by_address(&state, denied)).await,
+            (Some(denial), _, Some(list)) => Box::pin(denial.by_block_list(&state, list)).await,
+            _ if open.on_spare && may_help_to_retry(code, pairs.len() > 1) => Refused::caller(SessionCode::NoSpare),
+            _ if code == SessionCode::Busy => Refused { retry_after_ms: BUSY_PATH_RETRY_MS, ..Refused::busy() },
+            _ => Refused::caller(code),
         };
+        drop(state);
         end.refuse(open, Refused { forwarded, ..refused });
         if forwarded && Box::pin(on_spare::recall(edge, &session, entered.take(), code)).await {
             return keep::record_traffic(edge, &session, about, true);
@@ -428,6 +431,7 @@ impl Opening<'_> {
         let voucher = Voucher {
             caller,
             about,
+            hidden_host: session.is_hidden.load(Ordering::Relaxed).then(|| session.endpoint.host.to_string()),
             program,
             traceparent: session.traceparent.clone(),
             hold_ms,

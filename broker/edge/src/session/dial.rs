@@ -75,6 +75,10 @@ pub(crate) async fn ask_here(edge: &Edge, end: &End, dial: Dial) -> Result<DialA
         edge.expel(end, unfit);
         return Err(SessionCode::Unavailable);
     }
+    // A connector that is too old for exits would go by its `allow` list alone.
+    if dial.exit && !end.has_feature(selvedge_proto::feature::EXIT) {
+        return Ok(DialAnswer { session: dial.session, code: SessionCode::NotAllowed as u32, ..DialAnswer::default() });
+    }
     // A full queue would close the stream, which other users' sessions need too.
     if !end.has_room() {
         return Err(SessionCode::Busy);
@@ -202,6 +206,12 @@ async fn try_dial(
                     edge.judge_resolved(session, answer)?;
                     answered = true;
                 }
+                Ok(answer) if !answer.blocked_by.is_empty() => {
+                    session.blocked_by.get_or_init(|| answer.blocked_by);
+                    // No other connector is tried: its lists may differ.
+                    session.cut_for(SessionCode::Refused);
+                    return Err(SessionCode::Refused);
+                }
                 // From a broker in between that is behind, or too old to pass on the leg.
                 Ok(answer) if session.leg.resumes.is_some() && [SessionCode::Stale, SessionCode::ProtocolError].contains(&SessionCode::from_wire(answer.code as i32)) => {
                     return Err(SessionCode::Stale);
@@ -274,6 +284,7 @@ pub(super) fn message(
 ) -> Dial {
     *session.ticket.lock() = Some(ticket.clone());
     let client_hello = std::mem::take(&mut *session.client_hello.lock());
+    let dialled = session.dialled.get().filter(|_| segment.exit);
     Dial {
         session: session.id.to_be_bytes().to_vec(),
         ticket: ticket.as_bytes().to_vec(),
@@ -291,6 +302,9 @@ pub(super) fn message(
         deadline_ms: if parked { APPLICATION_TIMEOUT } else { READY_TIMEOUT }.as_millis() as u64,
         idle_ms: segment.idle_ms,
         internet: segment.internet,
+        exit: segment.exit,
+        dialled: dialled.map(|it| it.host.to_string()).unwrap_or_default(),
+        allows_dialled: dialled.is_some_and(|it| edge.decide(state, &session.caller, it).is_ok()),
         balance: segment.balance,
         offline: session.offline.as_ref().map_or_else(String::new, |_| segment.id().to_string()),
         confined_to: segment.confined_to.clone(),
@@ -342,8 +356,8 @@ async fn ask(
             })?;
             let reply = reply.into_inner();
             let session = session.id.to_be_bytes().to_vec();
-            let DialReply { code, app_rtt_us, address, taken, elsewhere, same_server } = reply;
-            Ok(DialAnswer { session, code, app_rtt_us, address, taken, elsewhere, same_server, leg: 0 })
+            let DialReply { code, app_rtt_us, address, taken, elsewhere, same_server, blocked_by } = reply;
+            Ok(DialAnswer { session, code, app_rtt_us, address, taken, elsewhere, same_server, blocked_by, leg: 0 })
         }
     }
 }

@@ -125,6 +125,10 @@ async fn decide(
     let Judged { entered, state, verdict, segment } =
         opens::judge(&denial, trace::accept(""), None, is_offline).await?;
     let session = entered.session.clone();
+    if segment.internet && !ask.blocked_by.is_empty() {
+        drop(entered);
+        return Err(denial.by_block_list(&state, &ask.blocked_by).await);
+    }
     match (&session.endpoint, ask.check()) {
         (Endpoint { host: Host::Address(_), .. }, _) | (_, NameCheck::Matches) => {}
         (_, NameCheck::Unchecked) => return Ok((Way::CheckName(true), None)),

@@ -57,12 +57,14 @@ async fn adopt(edge: &Arc<Edge>, connector: Id, id: u128, report: SessionReport)
         return None;
     }
     let voucher = Voucher::open(report.voucher.clone(), &edge.ground.state(), (id, report.leg, connector));
-    let Voucher { caller, about, program, traceparent, hold_ms, region } = voucher?;
+    let Voucher { caller, about, hidden_host, program, traceparent, hold_ms, region } = voucher?;
     let transport = if about.transport == "udp" { Transport::Udp } else { Transport::Tcp };
-    let endpoint = Endpoint { host: Host::parse(&about.host).ok()?, port: about.port, transport };
+    let endpoint =
+        Endpoint { host: Host::parse(hidden_host.as_ref().unwrap_or(&about.host)).ok()?, port: about.port, transport };
     let session = Session::new(id, caller, endpoint, program, about.started_ms, traceparent);
     let session = Arc::new(session.continued(Leg::adopted(report.leg, region, hold_ms), edge.ground.now_ms()));
     session.carried.store(true, Ordering::Release);
+    session.is_hidden.store(hidden_host.is_some(), Ordering::Relaxed);
     session.set_segment(about.segment.parse().ok()?);
     *session.resolved.lock() = Some(report.address.parse().map_or(Resolved::Unknown, Resolved::Address));
     apply(&session, &report);

@@ -3,20 +3,22 @@
 //! **Invariant:** refusals that concern the target are one answer for denied, unknown and wrong port, of one size, not
 //! before [`REFUSAL_FLOOR`].
 
+use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use selvedge_broker_audit::{
     self as audit, About, Appended, Denials, Denied, NameUnknown, Record, SessionOpen, clipped,
 };
 use selvedge_broker_core::routing::Asker;
-use selvedge_domain::State;
 use selvedge_domain::name::Host;
 use selvedge_domain::path::{Choice, Fate};
 use selvedge_domain::policy::StepUp;
 use selvedge_domain::policy::{Reason, Verdict};
 use selvedge_domain::rows::{Segment, SegmentGroup, Transport};
 use selvedge_domain::segment::{Endpoint, transport_name};
+use selvedge_domain::{State, printable};
 use selvedge_proto::control::Open;
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::hello::Ticket;
@@ -28,9 +30,10 @@ use super::{admission, dial, move_queue, moves};
 use crate::caller::standing::Caller;
 use crate::ground::OfflineGate;
 use crate::limits::REFUSAL_FLOOR;
+use crate::names::exit;
 use crate::registry::ends::End;
 use crate::registry::leg::Leg;
-use crate::registry::sessions::{DeniedAddress, Entered, Session};
+use crate::registry::sessions::{DeniedAddress, Entered, HIDDEN_HOST, Session};
 use crate::told::Refused;
 use crate::verdict::approval;
 use crate::verdict::denials::{Recent, Turn};
@@ -51,6 +54,8 @@ const CLIENT_HELLO_BYTES_MAX: usize = 4 << 10;
 const RETURN_RETRY_MS: u64 = 100;
 /// The recorded reason when no connector is available.
 const REASON_UNAVAILABLE: &str = "unavailable";
+/// The recorded reason when the block list of a connector or gateway has the host.
+const REASON_BLOCKED: &str = "blocked";
 /// The recorded reason when a portal asks for something other than the application that the grant names.
 pub(crate) const REASON_NOT_PRESENTED: &str = "not_presented";
 
@@ -63,6 +68,10 @@ pub(crate) fn open(edge: &Arc<Edge>, end: &Arc<End>, mut open: Open) {
     };
     let forwarded = open.claimed.get("forwarded").map(|interface| interface.chars().take(PROGRAM_CHARS_MAX).collect());
     let caller = caller.map(|caller| Caller { forwarded, ..caller });
+    let caller = match open.claimed.get("exit") {
+        Some(group) => caller.map(|caller| caller.through_exit(&edge.ground.state(), group)),
+        None => caller,
+    };
     let in_flight = match admission::within_limits(edge, end, caller.as_ref().ok(), &open, begun) {
         Ok(in_flight) => in_flight,
         Err(refused) => return busy(edge, end, &open, refused),
@@ -260,6 +269,12 @@ pub(crate) async fn judge(
     let new = |id, started_ms| {
         let mut session = Session::new(id, caller.clone(), endpoint, program_of(open), started_ms, traceparent);
         session.may_be_offline = open.may_be_offline;
+        if let Some(address) =
+            open.claimed.get("dialled").filter(|_| caller.exit.is_some()).and_then(|it| it.parse().ok())
+        {
+            let host = Host::Address(IpAddr::to_canonical(&address));
+            session.dialled = Endpoint { host, ..session.endpoint }.into();
+        }
         session.offline = is_offline.then(|| OfflineGate::new(edge.ground.clone()));
         session
     };
@@ -293,6 +308,7 @@ pub(crate) async fn judge(
     let segment = verdict.segment.and_then(|id| state.by_id::<Segment>(id));
     let Some(segment) = segment else { return Err(denial.by_policy(&state, &verdict).await) };
     session.set_segment(segment.id());
+    session.is_hidden.store(segment.hide_destinations, Ordering::Relaxed);
     Ok(Judged { entered, state, verdict, segment })
 }
 
@@ -414,6 +430,18 @@ impl<'a> Denial<'a> {
         self.answer(record, SessionCode::Refused).await
     }
 
+    /// Refuses what policy allows, and a connector's or gateway's block list has. The caller learns which list.
+    pub(crate) async fn by_block_list(&self, state: &State, list: &str) -> Refused {
+        let list = clipped(&printable::line(list));
+        let verdict = endpoint_of(self.open).and_then(|it| self.edge.decide(state, self.caller, &it).ok());
+        let record = self.record(state, REASON_BLOCKED, verdict.as_ref());
+        let record = Denied { detail: format!("block list `{list}`"), policies: Vec::new(), ..record };
+        match self.answer(record, SessionCode::Refused).await {
+            refused if refused.code == SessionCode::Refused => Refused { remedy: list, ..refused },
+            refused => refused,
+        }
+    }
+
     async fn by_caller(&self, state: &State, code: SessionCode) -> Refused {
         let record = self.record(state, code.as_str(), None);
         if code == SessionCode::ClosedByAdmin {
@@ -462,10 +490,15 @@ impl<'a> Denial<'a> {
         let decided_ms = verdict.map_or_else(|| self.edge.ground.now_ms(), |verdict| verdict.at_ms);
         let transport = Transport::try_from(self.open.transport as i32).map_or("unknown", transport_name);
         let segment = verdict.and_then(|verdict| state.by_id::<Segment>(verdict.matched.first()?.segment));
+        // An outage or an expired sign-in must not reveal what would have been allowed.
+        let is_hidden = reason != REASON_BLOCKED
+            && verdict.is_none_or(|verdict| verdict.allowed)
+            && exit::segments(self.edge, state, self.caller).iter().any(|it| it.hide_destinations);
+        let host = if is_hidden { HIDDEN_HOST } else { &self.open.host };
         Denied {
             denial: self.name(),
             party: self.caller.party(state),
-            host: Host::parse(&self.open.host).map_or_else(|_| clipped(&self.open.host), |host| host.to_string()),
+            host: Host::parse(host).map_or_else(|_| clipped(host), |host| host.to_string()),
             port: u16::try_from(self.open.port).unwrap_or(0),
             transport: transport.to_owned(),
             reason: reason.to_owned(),
@@ -546,7 +579,7 @@ fn candidates(choice: &Choice) -> Vec<audit::Candidate> {
 pub(crate) fn about(edge: &Edge, session: &Session, state: &State, verdict: &Verdict, segment: &Segment) -> About {
     let mut about = About {
         party: session.caller.party(state),
-        host: session.endpoint.host.to_string(),
+        host: session.shown_host(),
         port: session.endpoint.port,
         transport: transport_name(session.endpoint.transport).to_owned(),
         segment: segment.id().to_string(),
@@ -559,7 +592,12 @@ pub(crate) fn about(edge: &Edge, session: &Session, state: &State, verdict: &Ver
         connector_name: String::new(),
         started_ms: session.started_ms,
         trace: session.trace(),
-        destination: session.dialled.get().map(|dialled| dialled.host.to_string()).unwrap_or_default(),
+        destination: session
+            .dialled
+            .get()
+            .filter(|_| !segment.hide_destinations)
+            .map(|it| it.host.to_string())
+            .unwrap_or_default(),
     };
     if let Some(connector) = session.connector() {
         set_connector(&mut about, edge, state, connector);

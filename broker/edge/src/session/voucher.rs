@@ -13,6 +13,9 @@ use crate::caller::standing::Caller;
 pub(crate) struct Voucher {
     pub(crate) caller: Caller,
     pub(crate) about: About,
+    /// The real host, if `about` hides it.
+    #[serde(default)]
+    pub(crate) hidden_host: Option<String>,
     pub(crate) program: Option<String>,
     pub(crate) traceparent: String,
     pub(crate) hold_ms: u64,

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use selvedge_broker_core::decision::Indexes;
 use selvedge_domain::State;
 use selvedge_domain::name::Host;
-use selvedge_domain::policy::{self, Fact, Request, Verdict};
+use selvedge_domain::policy::{self, Fact, Principal, Request, Verdict};
 use selvedge_proto::control::DialAnswer;
 use selvedge_proto::frame::SessionCode;
 
@@ -53,7 +53,8 @@ impl Edge {
         let indexes = self.decider.indexes(&state);
         let request = self.request_for(session, Some(Resolved::Unknown), &state, &indexes);
         // Only the connector's response shows whether this is the server of a disabled application.
-        let is_allowed = !policy::has_possible_aliases(&indexes.segments, &indexes.policies, &session.endpoint)
+        let is_allowed = !is_user_egress(session, &indexes)
+            && !policy::has_possible_aliases(&indexes.segments, &indexes.policies, &session.endpoint)
             && request.is_none_or(|it| policy::decide(&state, &indexes.segments, &indexes.policies, &it).allowed);
         *session.resolved.lock() = is_allowed.then_some(Resolved::Unknown);
         is_allowed
@@ -95,7 +96,8 @@ impl Edge {
             Resolved::Address(address) => segments.covering(endpoint, &Host::Address(address.to_canonical()), &matched),
             Resolved::Unknown => segments.covering_any_address(endpoint, &matched),
         };
-        if covering.is_empty() && matched.first().is_none_or(|first| first.confined_to.is_empty()) {
+        let is_confined = matched.first().is_some_and(|first| !first.confined_to.is_empty());
+        if covering.is_empty() && !is_confined && !is_user_egress(session, indexes) {
             return None;
         }
         let mut context =
@@ -107,4 +109,10 @@ impl Edge {
         }
         Some(Request { principal: session.caller.principal, endpoint: endpoint.clone(), context })
     }
+}
+
+/// Returns true for a session to the internet whose address must not be a private application's.
+fn is_user_egress(session: &Session, indexes: &Indexes) -> bool {
+    let is_internet = || indexes.segments.matched(&session.endpoint).first().is_some_and(|first| first.internet);
+    session.caller.exit.is_some() || (matches!(session.caller.principal, Principal::User(_)) && is_internet())
 }

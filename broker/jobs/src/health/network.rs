@@ -42,6 +42,16 @@ pub(crate) fn examine(context: &JobsContext, state: &State) -> (Vec<Finding>, Ve
             let subject = Subject::Machine { name: &name(), id };
             findings.push(Finding::new(FindingKind::PortalTooOld, subject, message, "upgrade the portal"));
         }
+        if !machine.block_lists.is_empty() {
+            let message = format!("`{}` reports: {}", name(), machine.block_lists);
+            let next = "check the file, and the job that downloads it";
+            findings.push(Finding::new(
+                FindingKind::BlockListUnreadable,
+                Subject::Machine { name: &name(), id },
+                message,
+                next,
+            ));
+        }
         if !machine.trouble.is_empty() {
             let message = format!("`{}` reports: {}", name(), machine.trouble);
             let (kind, next) = match state.by_id::<Portal>(id) {

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use selvedge_api::health::{Finding, FindingKind, Subject};
 use selvedge_broker_core::routing::Failing;
-use selvedge_domain::State;
 use selvedge_domain::rows::{Connector, Segment};
-use selvedge_proto::feature::{INSTANCES, OFFLINE};
+use selvedge_domain::{Id, State};
+use selvedge_proto::feature::{EXIT, INSTANCES, OFFLINE};
 
 use crate::JobsContext;
 
@@ -40,7 +40,14 @@ pub(super) fn findings(context: &JobsContext, state: &State) -> Vec<Finding> {
         more => Finding { message: format!("{} (and {more} more like it)", finding.message), ..finding },
     });
     let ignoring = too_old(context, state, INSTANCES, "`check` and `balance`", |it| it.check.is_some() || it.balance);
-    counted.chain(ignoring).chain(too_old(context, state, OFFLINE, "`offline_for`", |it| it.offline_ms > 0)).collect()
+    let offline = too_old(context, state, OFFLINE, "`offline_for`", |it| it.offline_ms > 0);
+    let no_exits = lacking(context, state, EXIT, |it| it.exit && !it.disabled).into_iter().map(|(id, name)| {
+        let message = format!("connector `{name}` is in the group of an exit, but refuses its traffic");
+        let next =
+            "add `exit = true` to its configuration file and restart it; an earlier release must be upgraded first";
+        Finding::new(FindingKind::ExitNotEnabled, Subject::Machine { name: &name, id }, message, next)
+    });
+    counted.chain(ignoring).chain(offline).chain(no_exits).collect()
 }
 
 fn too_old(
@@ -50,21 +57,27 @@ fn too_old(
     fields: &str,
     uses: fn(&Segment) -> bool,
 ) -> Vec<Finding> {
+    let finding = |(id, name): (Id, String)| {
+        let message = format!("connector `{name}` ignores the {fields} of its applications");
+        Finding::new(
+            FindingKind::ConnectorTooOld,
+            Subject::Machine { name: &name, id },
+            message,
+            "upgrade the connector",
+        )
+    };
+    lacking(context, state, needed, uses).into_iter().map(finding).collect()
+}
+
+/// The connectors without a feature that one of their applications needs, with their names.
+fn lacking(context: &JobsContext, state: &State, needed: &str, uses: fn(&Segment) -> bool) -> Vec<(Id, String)> {
     let demanding = state.rows::<Segment>().filter(uses);
     let groups = BTreeSet::from_iter(demanding.flat_map(|it| it.connector_groups));
     let machines = context.edge.iter().flat_map(|edge| edge.machines());
     let old = machines.filter(|(_, it)| !it.features.iter().any(|feature| feature == needed));
     old.filter_map(|(id, _)| {
         let Connector { name, group, .. } = state.by_id(id)?;
-        groups.contains(&group?).then(|| {
-            let message = format!("connector `{name}` ignores the {fields} of its applications");
-            Finding::new(
-                FindingKind::ConnectorTooOld,
-                Subject::Machine { name: &name, id },
-                message,
-                "upgrade the connector",
-            )
-        })
+        groups.contains(&group?).then_some((id, name))
     })
     .collect()
 }

@@ -41,6 +41,9 @@ struct Asked {
     /// Name of a web application, instead of a user: explains anonymous access to its public paths
     #[arg(long, value_name = "APPLICATION", conflicts_with_all = ["user", "workload", "device", "browser", "with_token"])]
     anonymous: Option<String>,
+    /// Explain internet access through the exit of this connector group
+    #[arg(long, value_name = "GROUP", conflicts_with_all = ["browser", "with_token", "anonymous"])]
+    exit: Option<String>,
     /// The same as TARGET
     #[arg(long, aliases = ["app", "target"])]
     host: Option<String>,
@@ -63,6 +66,7 @@ impl Asked {
             query.push(("device", lookup::id::<DeviceView>(client, device, &owner).await?));
         }
         query.extend(self.browser.then(|| ("browser", "true".to_owned())));
+        query.extend(self.exit.clone().map(|group| ("exit", group)));
         query.extend(self.with_token.then(|| ("token", "true".to_owned())));
         query.extend(self.anonymous.clone().map(|application| ("anonymous", application)));
         match self.target.as_ref().or(self.host.as_ref()) {

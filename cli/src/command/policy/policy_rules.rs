@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use selvedge_domain::end_date;
-use selvedge_domain::spec::{Kind, Object, Policy, Rule};
+use selvedge_domain::spec::{Action, Kind, Object, Policy, Rule};
 use serde_json::json;
 
 use super::app::target;
@@ -95,7 +95,11 @@ pub(crate) async fn create(args: Create, global: &Global) -> anyhow::Result<Exit
     if args.allow.is_empty() && args.user.is_empty() && args.directory.is_empty() {
         policy.deny = Some(Rule { groups: args.deny, users: args.deny_user, ..rule }.into());
     } else {
-        policy.allow = Some(Rule { groups: args.allow, users: args.user, directories: args.directory, ..rule }.into());
+        let is_internet = |app: &String| target::find(&apps, app).is_ok_and(|it| it.internet);
+        let is_egress = !args.app.is_empty() && args.app.iter().all(is_internet);
+        let action = if is_egress { Action::Egress } else { Action::Unspecified } as i32;
+        policy.allow =
+            Some(Rule { groups: args.allow, users: args.user, directories: args.directory, action, ..rule }.into());
     }
     object::create(&client, Object::Policy(policy), args.change).await
 }

@@ -146,7 +146,7 @@ pub(super) fn of_definitions() -> Vec<(&'static str, Value)> {
     let subjects = ["user", "groups", "workload", "software"].map(has);
     vec![
         ("Region", json!({ "anyOf": [{ "required": ["latitude", "longitude"] }, is_known] })),
-        ("Segment", has("hosts networks")),
+        ("Segment", json!({ "anyOf": [has("hosts networks"), is_set("exit")] })),
         ("Segment", has("tcp udp")),
         ("Segment", json!({ "anyOf": [has("connector_groups"), is_set("internet")] })),
         ("Policy", json!({ "anyOf": [has("cedar"), has_block("allow"), has_block("deny")] })),
@@ -166,7 +166,6 @@ pub(super) fn of_definitions() -> Vec<(&'static str, Value)> {
         ("Rule", needs(is_talk.clone(), not(json!({ "anyOf": [has_block("when"), has_block("unless")] })))),
         ("Rule", needs(is_talk.clone(), not(is("action", &["connect", "egress"])))),
         ("Rule", needs(has("tcp udp"), is_talk)),
-        ("Rule", needs(is("action", &["egress"]), not(has("groups users")))),
         ("Rule", needs(has_block("unless"), with("unless", has(conditions)))),
         ("Expected", json!({ "oneOf": subjects })),
         ("Channel", needs(is("type", &["mail"]), both("server", "from"))),

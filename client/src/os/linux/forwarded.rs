@@ -46,7 +46,12 @@ pub(super) fn interface_of(transport: Transport, from: SocketAddr, to: SocketAdd
     };
     let name = name.inspect_err(|error| tracing::debug!(%error, "cannot find the origin of a connection"));
     let name = name.unwrap_or_else(|_| "unknown".to_owned());
-    Some(Interface { is_local: has_local_name(&name) && !has_hardware_port(&name), name })
+    Some(Interface { is_local: is_local(&name), name })
+}
+
+/// Returns true for an interface that leads only to containers or virtual machines on this machine.
+pub(super) fn is_local(name: &str) -> bool {
+    has_local_name(name) && !has_hardware_port(name)
 }
 
 /// Without connection tracking, no forwarded packet gets this machine's address.

@@ -13,7 +13,7 @@ use selvedge_link::os::resolv_conf::{self, PATH};
 
 use super::resolved::{self, Links, STUB};
 use crate::up::forwarded::Interface;
-use crate::up::machine::{Domains, Machine, Network, Upstream};
+use crate::up::machine::{Domains, Exemptions, Machine, Network, Upstream};
 use crate::{Profile, Transport};
 
 /// How often systemd-resolved is asked about its settings while nothing else changes.
@@ -55,6 +55,7 @@ pub(crate) struct Linux {
     routed: Option<(Vec<IpNet>, Instant)>,
     /// The filter for forged source addresses, once the machine needs it.
     source_filter: Option<io::Result<Netlink>>,
+    exit: super::exit::Exit,
 }
 
 /// The settings of systemd-resolved.
@@ -178,10 +179,31 @@ impl Machine for Linux {
             None => networks.is_empty(),
         };
         if !is_current {
-            super::routes::set(&self.profile.device(), networks)?;
+            super::routes::set(&self.profile.device(), super::routes::MAIN_TABLE, networks)?;
             self.routed = Some((networks.to_vec(), Instant::now()));
         }
         Ok(())
+    }
+
+    fn check_exit() -> io::Result<()> {
+        if Self::has_strict_reverse_path() {
+            return Err(io::Error::other(
+                "an exit needs loose reverse path filtering: set `net.ipv4.conf.all.rp_filter = 2` with sysctl",
+            ));
+        }
+        super::exit::check()
+    }
+
+    fn route_everything(&mut self, open: &Exemptions) -> io::Result<()> {
+        self.exit.keep(&self.profile.device(), open, &gateways())
+    }
+
+    fn is_blocking() -> bool {
+        super::exit::is_blocking()
+    }
+
+    fn unblock() -> io::Result<()> {
+        super::exit::remove()
     }
 
     fn redirect(&mut self, own: Ipv4Addr, domains: &Domains) -> io::Result<&'static str> {

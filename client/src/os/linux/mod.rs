@@ -1,6 +1,7 @@
 //! Linux.
 
 mod descriptors;
+mod exit;
 mod forwarded;
 pub(super) mod launcher;
 pub(super) mod machine;

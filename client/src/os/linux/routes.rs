@@ -15,6 +15,8 @@ use crate::Profile;
 /// Tells our routes from those that the kernel adds. An equal route of another VPN wins unless its metric is higher.
 const METRIC: u32 = 94;
 
+pub(super) const MAIN_TABLE: u8 = 254;
+
 /// The state of a listening socket in the kernel's tables.
 const LISTENING: &str = "0A";
 
@@ -34,15 +36,18 @@ pub(super) fn interfaces() -> Vec<(String, IpNet)> {
 }
 
 /// Adds the routes that are missing, and deletes those that are no longer wanted.
-pub(super) fn set(device: &str, wanted: &[IpNet]) -> io::Result<()> {
+pub(super) fn set(device: &str, table: u8, wanted: &[IpNet]) -> io::Result<()> {
     let (mut manager, index) = (RouteManager::new()?, nix::net::if_::if_nametoindex(device)?);
     // While a network passes from one profile to another, both have a route, and the kernel refuses equal ones.
     let metric = if Profile::of_device(device).is_some_and(|it| !it.is_default()) { METRIC + index } else { METRIC };
-    let own =
-        manager.list()?.into_iter().filter(|route| (route.if_index(), route.metric()) == (Some(index), Some(metric)));
+    let own = manager
+        .list()?
+        .into_iter()
+        .filter(|route| (route.if_index(), route.metric(), route.table()) == (Some(index), Some(metric), table));
     let there: BTreeSet<IpNet> = own.filter_map(|route| IpNet::new(route.destination(), route.prefix()).ok()).collect();
     let wanted: BTreeSet<IpNet> = wanted.iter().copied().collect();
-    let route = |to: &IpNet| Route::new(to.addr(), to.prefix_len()).with_if_index(index).with_metric(metric);
+    let route =
+        |to: &IpNet| Route::new(to.addr(), to.prefix_len()).with_if_index(index).with_metric(metric).with_table(table);
     let mut outcome = Ok(());
     // New ones first, so that no packet takes another way in between.
     for (to, is_new) in

@@ -131,6 +131,8 @@ events! {
         hosts: Vec<String> => "Host names and patterns.",
         networks: Vec<String> => "Networks in CIDR form.",
         internet: bool => "Its destinations are on the internet.",
+        exit: bool => "It is an exit.",
+        hide_destinations: bool => "Allowed sessions are recorded without their destination.",
         ports: Vec<EventPortRange> = list::<_, EventPortRange>(&r.ports) => "Its ports.",
         inclusive: bool => "Less specific applications match too.",
         connector_groups: Vec<Id> => "The connector groups that serve it.",

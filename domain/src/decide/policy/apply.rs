@@ -376,10 +376,17 @@ fn check_secrets_stay(draft: &Draft, new: &Object, entered: &[SealedField]) -> R
 
 fn segment_row(draft: &Draft, segment: &spec::Segment) -> Result<rows::Segment, Rejected> {
     let state = &draft.state;
+    let segment = &spec::Segment { internet: segment.internet || segment.exit, ..segment.clone() };
     let name = &segment.name;
     let wrong = |message: String| invalid(format!("segment `{name}`: {message}"));
-    if segment.hosts.is_empty() && segment.networks.is_empty() {
+    if segment.hosts.is_empty() && segment.networks.is_empty() && !segment.exit {
         return Err(wrong("`hosts` or `networks` is required".to_owned()));
+    }
+    if segment.exit && segment.connector_groups.len() != 1 {
+        return Err(wrong("an exit needs exactly one connector group: create one exit for each".to_owned()));
+    }
+    if segment.hide_destinations && !segment.exit {
+        return Err(wrong("`hide_destinations` requires `exit: true`".to_owned()));
     }
     let targets_max = draft.limit(Limit::SegmentTargets);
     if segment.hosts.len() + segment.networks.len() > targets_max {
@@ -453,6 +460,8 @@ fn segment_row(draft: &Draft, segment: &spec::Segment) -> Result<rows::Segment, 
         weights: super::routing::weights(segment)?,
         owners,
         internet: segment.internet,
+        exit: segment.exit,
+        hide_destinations: segment.hide_destinations,
         hold_s: segment.hold_s,
         offline_ms: crate::offline::parse_setting(segment).map_err(wrong)?,
         regions: segment.regions.clone(),

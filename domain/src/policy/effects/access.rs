@@ -149,7 +149,13 @@ fn access(question: &Question<'_>, at: usize, principal: Principal, now_ms: u64,
         groups: subject.groups.iter().copied().collect(),
         connector_groups: reached.flat_map(|it| &it.connector_groups).copied().collect(),
         open_paths,
-        application: best.matched.into_iter().next(),
+        // The exits of one connector group are equally specific.
+        application: best
+            .matched
+            .iter()
+            .find(|it| segments.is_exit() && Some(it.segment) == best.segment)
+            .or(best.matched.first())
+            .cloned(),
     }
 }
 

@@ -84,7 +84,8 @@ impl Concerned {
 
     /// Any other application may lie inside one that has a wildcard or a network.
     fn hosts(&self, sides: Sides<'_>) -> BTreeSet<Host> {
-        let is_narrow = |it: &Segment| it.networks.is_empty() && !it.hosts.iter().any(|host| host.starts_with('*'));
+        let is_narrow =
+            |it: &Segment| !it.exit && it.networks.is_empty() && !it.hosts.iter().any(|host| host.starts_with('*'));
         let narrow = |id: &Option<Id>| {
             Some(versions::<Segment>(sides, (*id)?)).filter(|rows| !rows.is_empty() && rows.iter().all(is_narrow))
         };
@@ -144,7 +145,15 @@ impl Concerned {
     fn add_applications(&mut self, sides: Sides<'_>) {
         let meaning = |it: &Segment| {
             let Segment { hosts, networks, ports, groups, connector_groups, confined_to, .. } = it.clone();
-            (hosts, networks, ports, groups, connector_groups, confined_to, [it.inclusive, it.internet, it.disabled])
+            (
+                hosts,
+                networks,
+                ports,
+                groups,
+                connector_groups,
+                confined_to,
+                [it.inclusive, it.internet, it.exit, it.disabled],
+            )
         };
         for id in differing(sides, meaning) {
             self.add(Some([id]), &Audience::everybody());

@@ -134,13 +134,17 @@ pub fn compare(
             }
         }
         let mut settled = access::Settled::default();
-        for (endpoint, audience) in concerned.endpoints(sides) {
-            has_time().then_some(())?;
-            let question = peers::Question::new(sides, endpoint, now_ms);
-            for peers in question.peers(&audience, has_time)? {
+        let exits = BTreeSet::from_iter(sides.iter().flat_map(|it| it.segments.exits()).map(|(group, _)| group));
+        let views = Vec::from_iter(exits.into_iter().map(|group| sides.map(|it| it.through_exit(group))));
+        for sides in std::iter::once(sides).chain(views.iter().map(<[_; 2]>::each_ref)) {
+            for (endpoint, audience) in concerned.endpoints(sides) {
                 has_time().then_some(())?;
-                for effect in access::compare(&question, peers[0], &mut settled) {
-                    effects.entry(effect).or_default().extend(&peers);
+                let question = peers::Question::new(sides, endpoint, now_ms);
+                for peers in question.peers(&audience, has_time)? {
+                    has_time().then_some(())?;
+                    for effect in access::compare(&question, peers[0], &mut settled) {
+                        effects.entry(effect).or_default().extend(&peers);
+                    }
                 }
             }
         }
@@ -159,6 +163,12 @@ impl<'a> IndexedState<'a> {
             policies: policies.rebuild(state),
             by_resource: OnceCell::new(),
         }
+    }
+
+    /// The same state as requests through an exit see it.
+    fn through_exit(&self, group: crate::Id) -> Self {
+        let segments = self.segments.through_exit(group, None);
+        Self { state: self.state, segments, policies: self.policies.clone(), by_resource: OnceCell::new() }
     }
 
     /// Indexes another state, which is similar to this one.

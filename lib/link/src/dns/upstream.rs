@@ -1,12 +1,13 @@
 //! Asks other name servers.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::{Name, RecordType};
-use tokio::net::{TcpStream, UdpSocket};
+use selvedge_proto::outbound::mark;
+use tokio::net::UdpSocket;
 use tokio::time::timeout;
 use tracing::debug;
 
@@ -63,9 +64,7 @@ pub async fn ask(servers: &[SocketAddr], question: &[u8], is_stream: bool) -> Op
 }
 
 async fn over_udp(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
-    let own: IpAddr = if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((own, 0)).await?;
-    socket.connect(server).await?;
+    let socket = UdpSocket::from_std(mark::udp_socket(server)?)?;
     socket.send(question).await?;
     let mut answer = Vec::with_capacity(DATAGRAM_BYTES_MAX);
     loop {
@@ -78,7 +77,7 @@ async fn over_udp(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
 }
 
 async fn over_tcp(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
-    let mut stream = TcpStream::connect(server).await?;
+    let mut stream = mark::connect(server).await?;
     write(&mut stream, question).await?;
     read(&mut stream).await
 }

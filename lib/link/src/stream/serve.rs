@@ -56,7 +56,7 @@ impl Link {
         let is_connector = end.spiffe.kind() == Kind::Connector;
         let mut pulse = Pulse::new(Instant::now());
         let mut lease_asks: VecDeque<(u64, u64)> = VecDeque::new();
-        let mut told_trouble = String::new();
+        let mut told_trouble = Trouble::default();
         loop {
             let message = tokio::select! {
                 () = self.closed.cancelled() => return Ok(()),
@@ -72,9 +72,9 @@ impl Link {
                 () = &mut tick => {
                     let now = Instant::now();
                     tick.as_mut().reset((now + TICK).into());
-                    let text = end.trouble.lock().clone();
-                    if text != told_trouble && self.try_send(from_end::Message::Trouble(Trouble { text: text.clone() })).is_ok() {
-                        told_trouble = text;
+                    let trouble = Trouble { text: end.trouble.lock().clone(), block_lists: end.block_list_trouble.lock().clone() };
+                    if trouble != told_trouble && self.try_send(from_end::Message::Trouble(trouble.clone())).is_ok() {
+                        told_trouble = trouble;
                     }
                     // A broker without tickets to give does not answer: ask again.
                     self.tickets_asked.store(0, Ordering::Release);

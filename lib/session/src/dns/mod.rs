@@ -6,6 +6,7 @@
 
 mod names;
 mod reverse;
+mod seen;
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
@@ -24,6 +25,7 @@ use crate::{Client, Error, Scope};
 pub use names::Names;
 pub use names::parse_pool;
 pub use reverse::reverse_zones;
+pub use seen::Seen;
 
 /// How long programs may keep an answer, in seconds. Access can end at any time.
 const TTL_S: u32 = 5;
@@ -93,7 +95,11 @@ impl<'a> Question<'a> {
         match found {
             Ok(Some(records)) => Some(self.response(ResponseCode::NoError, records)),
             Ok(None) if scope == Scope::Pass => None,
-            Err(error) if scope == Scope::Pass && client.may_fall_back(&error).await => None,
+            Err(error)
+                if scope == Scope::Pass && !client.is_pinned(&self.name) && client.may_fall_back(&error).await =>
+            {
+                None
+            }
             Ok(None) => Some(self.refusal(ResponseCode::NXDomain)),
             Err(_) => Some(self.refusal(ResponseCode::ServFail)),
         }
@@ -116,7 +122,9 @@ impl<'a> Question<'a> {
                 Ok(None) => {}
                 Ok(answer) => return answer,
                 // The public address would lead around the brokers.
-                Err(error) if scope != Scope::Pass || !client.may_fall_back(&error).await => {
+                Err(error)
+                    if scope != Scope::Pass || client.is_pinned(&target) || !client.may_fall_back(&error).await =>
+                {
                     return Some(self.refusal(ResponseCode::ServFail));
                 }
                 Err(_) => {}
@@ -129,6 +137,31 @@ impl<'a> Question<'a> {
     pub async fn forward(&self, servers: &[std::net::SocketAddr]) -> Vec<u8> {
         let answer = upstream::ask(servers, self.bytes, self.is_stream).await;
         answer.unwrap_or_else(|| self.refusal(ResponseCode::ServFail))
+    }
+
+    /// Asks a connector of the client's exit.
+    pub async fn forward_to_exit(&self, client: &Client) -> Vec<u8> {
+        if !self.is_query() {
+            return self.refusal(ResponseCode::Refused);
+        }
+        // These records enable Encrypted Client Hello, which would hide the name that policies are about.
+        if matches!(self.kind, RecordType::HTTPS | RecordType::SVCB) {
+            return self.refusal(ResponseCode::NoError);
+        }
+        if !self.name.contains('.') || selvedge_types::name::is_in_zone(&self.name, "local") {
+            return self.refusal(ResponseCode::NXDomain);
+        }
+        let asking = async {
+            client.ready(ATTACH_TIMEOUT).await?;
+            client.query_exit(&self.name, self.kind.into()).await
+        };
+        let answer =
+            asking.await.inspect_err(|error| debug!(%error, "cannot resolve through the exit")).unwrap_or_default();
+        match (answer.outcome(), Message::from_vec(&answer.message)) {
+            (QueryOutcome::Found, Ok(message)) => self.with_answers(ResponseCode::NoError, message.answers),
+            (QueryOutcome::NoSuchName, _) => self.refusal(ResponseCode::NXDomain),
+            _ => self.refusal(ResponseCode::ServFail),
+        }
     }
 
     /// Returns false for updates and other operations.
@@ -219,19 +252,24 @@ impl<'a> Question<'a> {
     }
 
     fn response(&self, code: ResponseCode, records: Vec<RData>) -> Vec<u8> {
+        let mut owner = self.message.queries[0].name().clone();
+        // The address after a CNAME may be the alias's, which no cache must keep as the target's.
+        let ttl_s = if matches!(records.first(), Some(RData::CNAME(_))) { 0 } else { TTL_S };
+        let record = |data: RData| {
+            let next = if let RData::CNAME(target) = &data { target.0.clone() } else { owner.clone() };
+            Record::from_rdata(std::mem::replace(&mut owner, next), ttl_s, data)
+        };
+        self.with_answers(code, records.into_iter().map(record).collect())
+    }
+
+    fn with_answers(&self, code: ResponseCode, answers: Vec<Record>) -> Vec<u8> {
         let asked = &self.message;
         let mut message = Message::response(asked.metadata.id, asked.metadata.op_code);
         message.metadata.response_code = code;
         message.metadata.recursion_desired = asked.metadata.recursion_desired;
         message.metadata.recursion_available = true;
         message.queries.clone_from(&asked.queries);
-        let mut owner = asked.queries[0].name().clone();
-        // The address after a CNAME may be the alias's, which no cache must keep as the target's.
-        let ttl_s = if matches!(records.first(), Some(RData::CNAME(_))) { 0 } else { TTL_S };
-        for data in records {
-            let next = if let RData::CNAME(target) = &data { target.0.clone() } else { owner.clone() };
-            message.answers.push(Record::from_rdata(std::mem::replace(&mut owner, next), ttl_s, data));
-        }
+        message.answers = answers;
         if asked.edns.is_some() {
             message.edns.insert(Edns::new()).set_max_payload(DATAGRAM_BYTES_MAX);
         }

@@ -71,6 +71,8 @@ pub(crate) struct Asked {
     pub port: Option<u16>,
     /// `tcp` (default) or `udp`.
     pub transport: Option<String>,
+    /// Name of the connector group whose exit the connection goes through.
+    pub exit: Option<String>,
     /// As of this time: RFC 3339, or a day for its end in UTC. By default now.
     pub at: Option<String>,
 }
@@ -126,6 +128,11 @@ pub(crate) async fn explain(
     let mut circumstances = at_best(&context, &state, principal, &endpoint, &asked)?;
     if let Some(then) = then {
         circumstances = arriving_like(then, circumstances);
+    }
+    if let Some(name) = &asked.exit {
+        let group = state.find::<selvedge_domain::rows::ConnectorGroup>(selvedge_domain::state::IndexKey::name(name));
+        circumstances.exit =
+            Some(group.ok_or_else(|| Problem::not_found(format!("connector group `{name}` not found")))?.id());
     }
     if let Some(lines) = &asked.claims {
         circumstances.claims = claims_of(lines, principal)?;
@@ -527,14 +534,14 @@ pub(crate) fn is_phone(state: &Applied, device: Id) -> bool {
 
 /// `circumstances` for a caller who comes from where `seen` came, with the same program, to the same address.
 fn arriving_like(seen: Circumstances, mut circumstances: Circumstances) -> Circumstances {
-    let Circumstances { source, country, claimed, resolved, forwarded, unknown, client_type, claims, .. } = seen;
+    let Circumstances { source, country, claimed, resolved, forwarded, exit, unknown, client_type, claims, .. } = seen;
     if client_type == "workload" {
         circumstances.claims = claims;
     }
     let is_arrival = |fact: &Fact| matches!(fact, Fact::Program | Fact::Platform | Fact::Country | Fact::Address);
     circumstances.unknown.retain(|fact| !is_arrival(fact));
     circumstances.unknown.extend(unknown.into_iter().filter(is_arrival));
-    Circumstances { source, country, claimed, resolved, forwarded, ..circumstances }
+    Circumstances { source, country, claimed, resolved, forwarded, exit, ..circumstances }
 }
 
 /// The circumstances of a user at a portal, with the claims of their last login there; `None` for other principals.

@@ -3,6 +3,7 @@
 pub(super) mod applications;
 pub(super) mod config;
 pub(super) mod effects;
+mod exits;
 pub(super) mod explain;
 pub(super) mod lifecycle;
 pub(super) mod managed;

@@ -50,6 +50,7 @@ pub(crate) fn surprises(
         .chain(super::lifecycle::warnings(before, after, applied))
         .chain(gaps(before, indexes, after, applied))
         .chain(leaks(before, after))
+        .chain(super::exits::warnings(after, &segments))
         .chain(taken)
         .chain(super::software::surprises(before, after, applied))
         .chain(hidden(after, applied))

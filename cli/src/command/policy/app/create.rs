@@ -14,7 +14,9 @@ use selvedge_api::machines::{ConnectorList, ConnectorView, PortalList};
 use selvedge_api::publish::Publication;
 use selvedge_domain::document::known_region;
 use selvedge_domain::name::{Host, is_in_zone};
-use selvedge_domain::spec::{ConnectorGroup, Kind, Object, Policy, Region, Rule, Segment, WebApplication, Zone};
+use selvedge_domain::spec::{
+    Action, ConnectorGroup, Kind, Object, Policy, Region, Rule, Segment, WebApplication, Zone,
+};
 use selvedge_domain::words::host_and_port;
 
 use crate::api::{Client, Wait};
@@ -35,7 +37,7 @@ pub const DEFAULT_REGION: &str = "default";
 pub struct Create {
     /// URL, or host and ports: `https://wiki.internal`, `git.internal:22,443`, `10.1.2.3:8000-8099`.
     /// A name may come first
-    #[arg(value_name = "URL|HOST:PORTS", num_args = 1..=2, required_unless_present = "host")]
+    #[arg(value_name = "URL|HOST:PORTS", num_args = 1..=2, required_unless_present_any = ["host", "exit"])]
     target: Vec<String>,
     /// The URL or host, as an option
     #[arg(long, aliases = ["url", "uri", "target", "address"])]
@@ -67,6 +69,15 @@ pub struct Create {
     /// The ports are UDP ports
     #[arg(long)]
     udp: bool,
+    /// It is a service on the internet, which then sees the connectors' address; the host may be `*.DOMAIN`
+    #[arg(long, conflicts_with = "web")]
+    internet: bool,
+    /// Make the connector group an exit for `client up --exit`: takes only a name, and has every port unless `--port` is given
+    #[arg(long, conflicts_with_all = ["web", "internet", "host", "udp"])]
+    exit: bool,
+    /// With `--exit`: record allowed sessions without their destinations
+    #[arg(long, requires = "exit")]
+    hide_destinations: bool,
     #[command(flatten)]
     routing: super::routing::Routing,
     /// Show what would change without changing it
@@ -76,22 +87,30 @@ pub struct Create {
 
 pub(crate) async fn run(args: Create, global: &Global) -> anyhow::Result<ExitCode> {
     let words = Vec::from_iter(args.name.iter().chain(&args.target).chain(&args.host));
-    let (name, address) = match words[..] {
-        [address] => (None, address),
-        [name, address] => (Some(name.clone()), address),
+    let (name, address) = match (&words[..], args.exit) {
+        ([], true) => (Some("internet".to_owned()), ""),
+        ([name], true) => (Some((*name).clone()), ""),
+        (_, true) => bail!("an exit takes only a name"),
+        ([address], false) => (None, address.as_str()),
+        ([name, address], false) => (Some((*name).clone()), address.as_str()),
         _ => bail!("expected one name and one URL or HOST:PORT"),
     };
-    ensure!(args.port.is_none() || !address.contains('/'), "write the port in the URL, without `--port`");
-    let (host, ports) =
-        target(&args.port.as_ref().map_or_else(|| address.clone(), |port| format!("{address}:{port}")))?;
+    let (mut segment, host) = destinations(&args, address)?;
+    let ports = if args.udp { &segment.udp } else { &segment.tcp };
     let has_one_port = matches!(&ports[..], [port] if !port.contains('-'));
     ensure!(args.web.is_none() || has_one_port, "`--web` needs an application with one port");
     // A pasted URL may contain a password.
-    let reason = format!("selvedge app create {host}:{}", ports.join(","));
+    let reason = match segment.hosts.iter().chain(&segment.networks).next() {
+        Some(written) => format!("selvedge app create {written}:{}", ports.join(",")),
+        None => "selvedge app create --exit".to_owned(),
+    };
     let client = command::client(global)?;
     let existing = apply::all(&client, &[]).await?;
-    let (mut objects, name) = (Vec::new(), name.unwrap_or_else(|| host.to_string().replace(':', "-")));
-    if let Some(wider) = wider_segment(&existing.objects, &host) {
+    let name = name.or_else(|| Some(host.as_ref()?.to_string().replace(':', "-"))).context("expected a name")?;
+    let mut objects = Vec::new();
+    if let Some(host) = &host
+        && let Some(wider) = wider_segment(&existing.objects, host)
+    {
         bail!(
             "application `{wider}` covers `{host}`, and a more specific one would override its access: change the configuration with `selvedge get` and `apply`"
         );
@@ -112,18 +131,21 @@ pub(crate) async fn run(args: Create, global: &Global) -> anyhow::Result<ExitCod
         objects.extend(default_group(&client.read("/api/v1/cluster", &[]).await?, &existing.objects)?);
         connectors.push(DEFAULT_GROUP.to_owned());
     }
-    let mut segment = Segment { name: name.clone(), connector_groups: connectors.clone(), ..Segment::default() };
+    segment.name.clone_from(&name);
+    segment.connector_groups.clone_from(&connectors);
     segment.groups.extend(led.as_ref().map(|it| &it.segment_group).or(args.app_group.as_ref()).cloned());
     args.routing.apply_to(&mut segment)?;
-    let listed = if args.udp { &mut segment.udp } else { &mut segment.tcp };
-    listed.extend(ports);
-    let listed = if matches!(host, Host::Name(_)) { &mut segment.hosts } else { &mut segment.networks };
-    listed.push(host.to_string());
-    if led.is_none() {
-        objects.extend(missing_zone(&existing.objects, &host));
+    if let Some(host) = host.as_ref().filter(|_| led.is_none() && !segment.internet) {
+        objects.extend(missing_zone(&existing.objects, host));
     }
-    let allow =
-        Rule { segments: vec![name.clone()], groups: args.allow.clone(), users: args.user.clone(), ..Rule::default() };
+    let action = if segment.internet { Action::Egress } else { Action::Unspecified } as i32;
+    let allow = Rule {
+        segments: vec![name.clone()],
+        groups: args.allow.clone(),
+        users: args.user.clone(),
+        action,
+        ..Rule::default()
+    };
     let policy = Policy { name: name.clone(), allow: Some(allow.into()), ..Policy::default() };
     objects.push(Object::Segment(segment));
     // A rule without groups and users would allow everybody.
@@ -164,6 +186,10 @@ pub(crate) async fn run(args: Create, global: &Global) -> anyhow::Result<ExitCod
     for note in notes {
         warn(output::clean(&format!("note: {note}")));
     }
+    if args.exit || args.internet {
+        let or_allow = if args.internet { ", or an `allow` list that has these addresses" } else { "" };
+        warn(format_args!("note: the group's connectors need `exit = true` in their configuration files{or_allow}"));
+    }
     if !has_policy {
         warn(format_args!("note: to give access, run `selvedge policy create NAME --app {name} --allow GROUP`"));
     }
@@ -171,6 +197,26 @@ pub(crate) async fn run(args: Create, global: &Global) -> anyhow::Result<ExitCod
         offer_connector(&client, group, global).await?;
     }
     Ok(exit)
+}
+
+/// An application with only its hosts and ports, and its host without `*.`. An exit has none.
+fn destinations(args: &Create, address: &str) -> anyhow::Result<(Segment, Option<Host>)> {
+    let Create { exit, hide_destinations, .. } = *args;
+    let mut segment = Segment { internet: args.internet || exit, exit, hide_destinations, ..Segment::default() };
+    if exit {
+        segment.tcp = args.port.as_deref().unwrap_or("1-65535").split(',').map(str::to_owned).collect();
+        segment.udp.clone_from(&segment.tcp);
+        return Ok((segment, None));
+    }
+    ensure!(args.port.is_none() || !address.contains('/'), "write the port in the URL, without `--port`");
+    let wildcard = if args.internet && address.contains("*.") { "*." } else { "" };
+    let address = address.replacen(wildcard, "", 1);
+    let (host, ports) =
+        target(&args.port.as_ref().map_or_else(|| address.clone(), |port| format!("{address}:{port}")))?;
+    *if args.udp { &mut segment.udp } else { &mut segment.tcp } = ports;
+    let listed = if matches!(host, Host::Name(_)) { &mut segment.hosts } else { &mut segment.networks };
+    listed.push(format!("{wildcard}{host}"));
+    Ok((segment, Some(host)))
 }
 
 /// Announces and returns a zone for a host name that is in none.

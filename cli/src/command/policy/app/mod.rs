@@ -75,7 +75,11 @@ pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<Exi
 const COLUMNS: [&str; 6] = ["name", "hosts", "tcp", "udp", "connector groups", "status"];
 
 fn row(app: &Segment) -> Vec<String> {
-    let hosts = output::some_of(&[&app.hosts[..], &app.networks].concat());
+    let hosts = match output::some_of(&[&app.hosts[..], &app.networks].concat()) {
+        _ if app.exit && app.hosts.is_empty() && app.networks.is_empty() => "the internet (exit)".to_owned(),
+        hosts if app.exit => format!("{hosts} (exit)"),
+        hosts => hosts,
+    };
     let status = if app.disabled == Some(true) { "disabled" } else { "enabled" }.to_owned();
     output::cells![app.name, hosts, app.tcp, app.udp, app.connector_groups, status]
 }

@@ -72,7 +72,7 @@ pub(super) fn set_up_network(layout: Layout) -> anyhow::Result<(OwnedFd, bool)> 
     let has_ipv6 = device.add_address_v6(layout.own_v6, 128).is_ok();
     let mut everything = vec![IpNet::V4(Ipv4Net::default())];
     everything.extend(has_ipv6.then(|| IpNet::V6(Ipv6Net::default())));
-    routes::set(ThisMachine::DEVICE, &everything)?;
+    routes::set(ThisMachine::DEVICE, routes::MAIN_TABLE, &everything)?;
     Ok((device.as_fd().try_clone_to_owned()?, has_ipv6))
 }
 

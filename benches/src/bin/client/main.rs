@@ -2,7 +2,9 @@
 //! questions to name servers about everything else. Also kills it at random moments, and compares the machine's
 //! configuration after the next start.
 //!
-//! Everything happens in a network of its own.
+//! Everything happens in a network of its own. `--exit` measures only an exit.
+
+mod exit;
 
 use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};
 use std::path::Path;
@@ -27,15 +29,20 @@ const TIMED: usize = 2_000;
 const QUESTION: &[u8] = b"\x12\x34\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00\x03www\x07example\x00\x00\x01\x00\x01";
 
 fn main() -> anyhow::Result<()> {
-    let rival = install_tool("wireguard-go");
+    let [rival, nginx, nft] = ["wireguard-go", "nginx", "nft"].map(install_tool);
     if !network::enter() {
         ensure!(network::is_permitted(), "this benchmark needs root and /dev/net/tun");
-        let status = network::again(&[]).status()?;
+        let status = network::again(&[]).args(std::env::args().skip(1)).status()?;
         ensure!(status.success(), "the benchmark failed");
         return Ok(());
     }
     network::internet();
     let bin = selvedge_benches::binary()?;
+    let exit = exit::measure(&bin, &rival, &nginx, &nft)?;
+    if std::env::args().any(|argument| argument == "--exit") {
+        println!("RESULT client {exit}");
+        return Ok(());
+    }
     let source = Source::start()?;
     let mut deployment = Deployment::start(&bin, 1);
     let token = deployment.directory("bench");
@@ -69,7 +76,7 @@ fn main() -> anyhow::Result<()> {
     let cpu_ratio = against_wireguard(&deployment, named, &rival)?;
     println!(
         "RESULT client throughput_ratio_direct={:.3} dns_ratio_direct={:.3} restore_failures={failures} \
-         dns_added_us={dns_added_us:.0} cpu_ratio_wireguard={cpu_ratio:.3}",
+         dns_added_us={dns_added_us:.0} cpu_ratio_wireguard={cpu_ratio:.3} {exit}",
         median(&flows),
         median(&questions)
     );

@@ -20,6 +20,7 @@ pub struct Conditions {
 }
 
 impl Conditions {
+    /// Sets the delay in each direction, and the loss.
     pub fn set(&self, delay_ms: u32, loss_per_mille: u32) {
         self.delay_ms.store(delay_ms, Ordering::Relaxed);
         self.loss_per_mille.store(loss_per_mille, Ordering::Relaxed);

@@ -1,50 +1,47 @@
-//! What other name servers have said, and which questions have been passed on to them.
+//! Which names other DNS servers have recently given each address for.
 
 use std::collections::HashMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use hickory_proto::op::Message;
 use parking_lot::Mutex;
-use selvedge_link::{dial, os};
+use selvedge_link::dial;
 
 /// How long an address counts as a name's after a name server has said so. Programs keep addresses longer than they may.
 const SEEN_FOR: Duration = Duration::from_secs(600);
-/// Addresses, and questions, that are kept; beyond that, all are forgotten.
+/// Addresses that are kept; beyond that, all are forgotten.
 const KEPT_MAX: usize = 50_000;
 /// Answers that are kept for one address, the latest ones.
 const ANSWERS_MAX: usize = 32;
 /// Names that a broker is offered for a connection without a server name.
 const NAMES_MAX: usize = 8;
-/// How often the machine's name servers are read again.
-const SERVERS_FOR: Duration = Duration::from_secs(5);
 
+/// Recent DNS responses.
 #[derive(Default)]
-pub(super) struct Seen {
+pub struct Seen {
     /// The latest last.
     answers: Mutex<HashMap<IpAddr, Vec<Answer>>>,
     /// The addresses in the latest answers about each name, one answer for each family.
     addresses: Mutex<HashMap<String, Vec<IpAddr>>>,
-    /// Whether a workload may ask about a name, and until when that is known.
-    questions: Mutex<HashMap<(IpAddr, String), (bool, Instant)>>,
-    servers: Mutex<Option<(Vec<SocketAddr>, Instant)>>,
 }
 
 struct Answer {
     name: String,
-    /// The workload that got it; none if the gateway has asked.
+    /// The workload that got it; none if this process has asked.
     asker: Option<IpAddr>,
     at: Instant,
 }
 
 impl Seen {
     /// Notes the addresses in an answer about a name.
-    pub(super) fn note(&self, name: &str, asker: Option<IpAddr>, answer: &Message) {
+    pub fn note(&self, name: &str, asker: Option<IpAddr>, answer: &Message) {
         let found: Vec<IpAddr> = answer.answers.iter().filter_map(|record| record.data.ip_addr()).collect();
         self.note_addresses(name, asker, &found);
     }
 
-    fn note_addresses(&self, name: &str, asker: Option<IpAddr>, found: &[IpAddr]) {
+    /// The same for addresses that were found otherwise.
+    pub fn note_addresses(&self, name: &str, asker: Option<IpAddr>, found: &[IpAddr]) {
         let Some(first) = found.first() else { return };
         let mut addresses = self.addresses.lock();
         if addresses.len() >= KEPT_MAX {
@@ -68,13 +65,13 @@ impl Seen {
     }
 
     /// Returns true if a name server has lately given this address for this name.
-    pub(super) fn has(&self, name: &str, address: IpAddr) -> bool {
+    pub fn has(&self, name: &str, address: IpAddr) -> bool {
         let is_it = |answer: &Answer| answer.name == name && answer.at.elapsed() < SEEN_FOR;
         self.answers.lock().get(&address).is_some_and(|answers| answers.iter().any(is_it))
     }
 
     /// The other addresses that all of these names have; none unless they all have `dialled` too.
-    pub(super) fn alternatives(&self, names: &[String], dialled: IpAddr) -> Vec<IpAddr> {
+    pub fn alternatives(&self, names: &[String], dialled: IpAddr) -> Vec<IpAddr> {
         let is_shared = |address: IpAddr| names.iter().all(|name| self.has(name, address));
         let name = names.first().filter(|_| is_shared(dialled));
         let latest = name.and_then(|name| self.addresses.lock().get(name).cloned());
@@ -83,7 +80,7 @@ impl Seen {
 
     /// The names for which an address was given lately. Those that this workload has asked for itself come first; it may also have
     /// asked through a resolver.
-    pub(super) fn names(&self, address: IpAddr, workload: IpAddr) -> Vec<String> {
+    pub fn names(&self, address: IpAddr, workload: IpAddr) -> Vec<String> {
         let answers = self.answers.lock();
         let mut fresh: Vec<&Answer> =
             answers.get(&address).into_iter().flatten().rev().filter(|it| it.at.elapsed() < SEEN_FOR).collect();
@@ -95,31 +92,6 @@ impl Seen {
             }
         }
         names
-    }
-
-    /// Whether a workload may ask about a name; none unless a broker has lately heard of that question.
-    pub(super) fn verdict(&self, workload: IpAddr, name: &str) -> Option<bool> {
-        let (is_permitted, until) = *self.questions.lock().get(&(workload, name.to_owned()))?;
-        (Instant::now() < until).then_some(is_permitted)
-    }
-
-    pub(super) fn keep_verdict(&self, workload: IpAddr, name: &str, is_permitted: bool, life: Duration) {
-        let mut questions = self.questions.lock();
-        if questions.len() >= KEPT_MAX {
-            questions.clear();
-        }
-        questions.insert((workload, name.to_owned()), (is_permitted, Instant::now() + life));
-    }
-
-    pub(super) fn forget_verdicts(&self) {
-        self.questions.lock().clear();
-    }
-
-    /// The name servers of this machine.
-    pub(super) fn machine_servers(&self) -> Vec<SocketAddr> {
-        let mut known = self.servers.lock();
-        known.take_if(|(_, at)| at.elapsed() > SERVERS_FOR);
-        known.get_or_insert_with(|| (os::name_servers(), Instant::now())).0.clone()
     }
 }
 

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use rustls::server::Acceptor;
 use selvedge_types::name::Host;
-use tokio::io::AsyncReadExt as _;
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::time::timeout;
+use tokio_rustls::rustls::server::Acceptor;
 
 /// Bytes that are searched.
 const BYTES_MAX: usize = 16 * 1024;
@@ -26,16 +25,14 @@ enum Found {
 }
 
 /// Reads until it is clear whether there is a name. Returns what was read, and the name, which may be empty.
-pub(super) async fn read(stream: &mut TcpStream, port: u16) -> (Vec<u8>, String) {
+pub async fn read(stream: &mut (impl AsyncRead + Unpin), port: u16) -> (Vec<u8>, String) {
     let mut bytes = Vec::new();
-    if !matches!(port, 80 | 443) && timeout(FIRST_BYTE_TIMEOUT, stream.peek(&mut [0])).await.is_err() {
-        return (bytes, String::new());
-    }
     let search = async {
         let mut limited = stream.take(BYTES_MAX as u64);
         loop {
+            let within = if bytes.is_empty() && !matches!(port, 80 | 443) { FIRST_BYTE_TIMEOUT } else { TIMEOUT };
             bytes.reserve(2_048);
-            limited.read_buf(&mut bytes).await.ok().filter(|read| *read > 0)?;
+            timeout(within, limited.read_buf(&mut bytes)).await.ok()?.ok().filter(|read| *read > 0)?;
             match find(&bytes) {
                 Found::Name(name) => return Some(name),
                 Found::Nothing => return None,
@@ -91,6 +88,8 @@ fn in_request(bytes: &[u8]) -> Found {
 
 #[cfg(test)]
 mod tests {
+    use tokio_rustls::rustls;
+
     use super::*;
 
     #[test]
