@@ -62,10 +62,9 @@ impl Page {
     fn digest(&self, overview: &Overview) -> String {
         let mut hasher = DefaultHasher::new();
         let status = overview.status.as_ref().map(|status| {
-            let machine = status
-                .machine
-                .as_ref()
-                .map(|setup| (&setup.resolver, &setup.problem, setup.trusted, &setup.bypassed, &setup.overlaps));
+            let machine = status.machine.as_ref().map(|setup| {
+                (&setup.resolver, &setup.problem, &setup.exit_problem, setup.trusted, &setup.bypassed, &setup.overlaps)
+            });
             (is_offline(status), status.login.as_ref().map(|login| (&login.user, login.expires_ms)), machine)
         });
         let refused: BTreeSet<_> = overview.refusals.iter().map(|refusal| &refusal.target).collect();

@@ -104,12 +104,14 @@ impl Home {
             format!("cannot reach a broker: {reason}; if this network has a sign-in page, open any website first")
         });
         let of_machine = status.and_then(|status| status.machine.as_ref()?.problem.clone());
+        let of_exit = status.and_then(|status| status.machine.as_ref()?.exit_problem.clone());
         let unlisted = applications
             .as_ref()
             .and_then(|listed| listed.as_ref().err())
             .map(|error| format!("cannot list your applications: {error}"));
         let is_unlisted = unlisted.is_some();
-        let problems = [overview.failure.clone(), detached, outage, of_machine, proxy.problem.clone(), unlisted];
+        let problems =
+            [overview.failure.clone(), detached, outage, of_machine, of_exit, proxy.problem.clone(), unlisted];
         let applications = applications.and_then(Result::ok);
         let refusals = overview.refusals.iter().filter(|_| !needs_login).map(|refusal| Refused {
             target: refusal.target.clone(),
@@ -161,8 +163,11 @@ fn facts(status: &Status, proxy: &Proxy) -> Vec<(&'static str, String)> {
     let device = Some(device.collect::<Vec<_>>().join(", ")).filter(|text| !text.is_empty());
     let setup = status.machine.clone().unwrap_or_default();
     let listed = |all: Vec<String>| (!all.is_empty()).then(|| all.join("; ").replace('`', ""));
+    let exit =
+        status.exits.iter().find(|exit| setup.exit.as_ref().is_some_and(|it| it.eq_ignore_ascii_case(&exit.group)));
     let all = [
         ("Private access", Some(reach)),
+        ("Internet", exit.map(|exit| format!("through the exit {}: {}", exit.group, exit.privacy()))),
         ("Profile", setup.profile),
         ("Overlaps", listed(setup.overlaps)),
         ("Network sign-in page, reached directly", listed(setup.bypassed.iter().map(ToString::to_string).collect())),

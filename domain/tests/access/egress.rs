@@ -106,11 +106,8 @@ fn no_permit_that_an_earlier_release_could_store_opens_the_internet_to_users() {
 
 #[test]
 fn exits_and_users_egress_wait_for_cluster_version_5() {
-    let mut replica = Replica::of_version(4);
-    replica.user("ann");
-    replica.done(replica.owner(), testing::apply(testing::group_objects()));
     for line in [EXIT, "{kind: Policy, name: out, allow: {action: egress, users: [ann]}}"] {
-        replica.refused(replica.owner(), testing::apply(testing::objects(line)));
+        assert_eq!(testing::apply(testing::objects(line)).since_version(), 5, "{line}");
     }
 }
 

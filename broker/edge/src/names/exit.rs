@@ -31,13 +31,6 @@ const CONNECTORS_MAX: usize = 2;
 /// Programs send this query together with that for IPv4, which has the record of a refusal.
 const AAAA: u32 = 28;
 
-/// The segments of a caller's exit.
-pub(crate) fn segments(edge: &Edge, state: &State, caller: &Caller) -> Vec<Segment> {
-    let Some(chosen) = caller.exit else { return Vec::new() };
-    let indexes = edge.decider.indexes(state);
-    indexes.segments.exits().filter(|(group, _)| *group == chosen).filter_map(|(_, id)| state.by_id(id)).collect()
-}
-
 /// The exits that a client may use, now or after changing something; and until when that holds, in cluster time.
 pub(crate) fn usable(edge: &Edge, end: &End, state: &State) -> (Vec<Exit>, u64) {
     let Some(caller) = end.caller.as_ref().filter(|it| it.behind.is_none()) else { return (Vec::new(), u64::MAX) };
@@ -183,7 +176,7 @@ fn best(
     if port.is_some() || best.1.is_ok() {
         return best;
     }
-    let segments = segments(edge, state, caller);
+    let segments = edge.exit_segments(state, caller);
     for endpoint in segments.iter().flat_map(|segment| endpoints(segment, host)).take(PORTS_ASKED_MAX) {
         match edge.decide(state, caller, &endpoint) {
             Ok(verdict) => return (endpoint, Ok(verdict)),

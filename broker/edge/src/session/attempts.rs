@@ -105,7 +105,9 @@ impl<'a> Attempts<'a> {
     /// Notes that a connector has answered on the hop.
     pub(super) fn succeeded(&self, connector: Id) {
         self.edge.routing.note_success(connector, &self.session.endpoint);
-        if let (true, Some((failed, fault))) = (self.is_evidence, self.fault) {
+        // An exit's hosts are countless and may be hidden from the audit log, which records ejections.
+        let counts = |(_, fault): &(Id, Fault)| *fault == Fault::Hop || self.session.caller.exit.is_none();
+        if let (true, Some((failed, fault))) = (self.is_evidence, self.fault.filter(counts)) {
             self.edge.routing.note_fault(failed, &self.session.endpoint, fault);
         }
     }

@@ -30,7 +30,6 @@ use super::{admission, dial, move_queue, moves};
 use crate::caller::standing::Caller;
 use crate::ground::OfflineGate;
 use crate::limits::REFUSAL_FLOOR;
-use crate::names::exit;
 use crate::registry::ends::End;
 use crate::registry::leg::Leg;
 use crate::registry::sessions::{DeniedAddress, Entered, HIDDEN_HOST, Session};
@@ -493,7 +492,7 @@ impl<'a> Denial<'a> {
         // An outage or an expired sign-in must not reveal what would have been allowed.
         let is_hidden = reason != REASON_BLOCKED
             && verdict.is_none_or(|verdict| verdict.allowed)
-            && exit::segments(self.edge, state, self.caller).iter().any(|it| it.hide_destinations);
+            && self.edge.exit_segments(state, self.caller).iter().any(|it| it.hide_destinations);
         let host = if is_hidden { HIDDEN_HOST } else { &self.open.host };
         Denied {
             denial: self.name(),

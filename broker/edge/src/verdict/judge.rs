@@ -49,6 +49,13 @@ pub(crate) struct Unapproved {
 }
 
 impl Edge {
+    /// The segments of a caller's exit.
+    pub(crate) fn exit_segments(&self, state: &State, caller: &Caller) -> Vec<Segment> {
+        let Some(chosen) = caller.exit else { return Vec::new() };
+        let indexes = self.decider.indexes(state);
+        indexes.segments.exits().filter(|(group, _)| *group == chosen).filter_map(|(_, id)| state.by_id(id)).collect()
+    }
+
     /// Evaluates whether a session is allowed in this state. If it is, sets how long that verdict is valid.
     pub(crate) fn judge(&self, session: &Session, state: &State) -> Result<Verdict, Refusal> {
         if self.is_removed(state) {
