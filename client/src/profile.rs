@@ -97,6 +97,7 @@ mod tests {
     fn the_service_of_a_profile_differs_only_in_its_names() {
         let template = include_str!("../../deploy/systemd/selvedge-client@.service");
         let plain = template.replace(" (profile %i)", "").replace(" --profile %i", "").replace("-%i", "");
+        let plain = plain.replace("# Only the default profile can have an exit.\nUnsetEnvironment=SELVEDGE_EXIT\n", "");
         assert_eq!(plain, include_str!("../../deploy/systemd/selvedge-client.service"));
     }
 

@@ -75,7 +75,7 @@ impl Destination {
         }
         // Whoever owns a public name decides which addresses it has.
         found.retain(|address| match self.is_exit {
-            true => is_outside(role, address.ip()) && !config.allow.lists_server(*address),
+            true => is_outside(role, address.ip()) && !config.allow.lists_server(address.ip()),
             false => is_outside(role, address.ip()) || (!is_private(address.ip()) && role.is_allowed(*address)),
         });
         found.truncate(ADDRESSES_MAX);

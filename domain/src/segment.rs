@@ -26,6 +26,9 @@ use crate::name::{Host, Pattern};
 use crate::rows::{self, Transport};
 use crate::state::{State, Table, TableSnapshot};
 
+/// Stands for a hidden destination in records. It is a valid name, so that a recorded decision can still be repeated.
+pub const HIDDEN_HOST: &str = "hidden.invalid";
+
 /// The destination of a request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Endpoint {

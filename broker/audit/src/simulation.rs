@@ -13,7 +13,7 @@ use selvedge_domain::credential::CredentialKind;
 use selvedge_domain::name::Host;
 use selvedge_domain::policy::{Inputs, PolicyIndex, Verdict, changed_profiles};
 use selvedge_domain::rows::{Segment, User};
-use selvedge_domain::segment::{Endpoint, SegmentIndex, parse_network};
+use selvedge_domain::segment::{Endpoint, HIDDEN_HOST, SegmentIndex, parse_network};
 use selvedge_domain::state::Table;
 use selvedge_storage::audit::Journal;
 
@@ -68,13 +68,22 @@ impl Simulation {
         live: BTreeSet<String>,
         since_ms: u64,
     ) -> Result<Simulated, selvedge_storage::Error> {
-        let mut asked = Asked::new();
-        let read = each_decision(journal, since_ms, TIME_MAX, live, |Decision { inputs, endpoint, at_ms, .. }| {
-            asked.entry(inputs).or_default().entry(endpoint).or_default().push(at_ms);
-        })?;
+        let (mut asked, mut hidden) = (Asked::new(), 0);
+        let read =
+            each_decision(
+                journal,
+                since_ms,
+                TIME_MAX,
+                live,
+                |Decision { inputs, endpoint, at_ms, .. }| match &endpoint.host {
+                    Host::Name(name) if name == HIDDEN_HOST => hidden += 1,
+                    _ => asked.entry(inputs).or_default().entry(endpoint).or_default().push(at_ms),
+                },
+            )?;
         let mut simulated =
             Simulated { more: read.more, ended_credentials: self.ended_credentials(), ..Simulated::default() };
         self.judge_all(asked, &read.inputs, &mut simulated);
+        simulated.unknown += hidden;
         if self.before.state.count(Table::Agent) > 0 {
             let recorded = RecordedFlows::read(journal, since_ms)?;
             simulated.more |= recorded.since_ms > since_ms;

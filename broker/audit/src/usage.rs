@@ -93,7 +93,9 @@ pub fn read(
     // What each principal asked for, with the inputs of the last time.
     let mut asked: BTreeMap<(Principal, Endpoint), (Tally, String)> = BTreeMap::new();
     for ((hash, endpoint), tally) in tallies {
-        let Some(principal) = read.inputs.get(&hash).and_then(|inputs| inputs.principal()) else { continue };
+        // The sites that somebody visits through an exit are not applications.
+        let inputs = read.inputs.get(&hash).filter(|inputs| !inputs.is_through_exit());
+        let Some(principal) = inputs.and_then(|inputs| inputs.principal()) else { continue };
         let (known, last) = asked.entry((principal, endpoint)).or_default();
         if tally.last_ms >= known.last_ms {
             *last = hash;

@@ -206,7 +206,12 @@ pub(super) fn sample(segment: &Segment) -> (String, String, &'static str) {
         Some(port) => (port, "tcp"),
         None => (first(&segment.udp).unwrap_or_default(), "udp"),
     };
-    (host.or_else(network).unwrap_or_default(), port, transport)
+    (host.or_else(network).unwrap_or_else(|| "example.com".to_owned()), port, transport)
+}
+
+/// The connector group of an exit; empty for another segment.
+pub(super) fn exit_of(segment: &Segment) -> String {
+    segment.connector_groups.first().filter(|_| segment.exit).cloned().unwrap_or_default()
 }
 
 #[derive(Template)]

@@ -149,7 +149,9 @@ async fn users(visitor: &Visitor, segment: &Segment) -> Result<Table, Refused> {
         ..Table::default()
     };
     let (host, port, transport) = sample(segment);
-    let path = link("/api/v1/reach/who", &[("host", &host), ("port", &port), ("transport", transport)]);
+    let exit = super::applications::exit_of(segment);
+    let path =
+        link("/api/v1/reach/who", &[("host", &host), ("port", &port), ("transport", transport), ("exit", &exit)]);
     let found = match visitor.ask.own::<WhoCan>(&path).await {
         Ok(found) => found,
         // An administrator's narrower application may cover this address.

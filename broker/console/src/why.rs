@@ -19,7 +19,7 @@ use selvedge_domain::segment::Fate;
 use selvedge_domain::spec::{Key, Kind};
 use serde::Deserialize;
 
-use super::applications::{sample, segments_in};
+use super::applications::{exit_of, sample, segments_in};
 use super::audit::{Line, lines};
 use super::frame::{Frame, link, plain, quoted, sentence, show};
 use super::input::Query;
@@ -199,12 +199,15 @@ impl Question {
         if user.is_empty() || asked.to.trim().is_empty() {
             return Ok(None);
         }
-        let (host, port, transport) = endpoint(visitor, asked.to.trim(), at).await?;
-        let parameters = [("host", host.as_str()), ("port", &port), ("transport", transport), ("at", at)];
+        let ((host, port, transport), exit) = endpoint(visitor, asked.to.trim(), at).await?;
+        let mut parameters = vec![("host", host.as_str()), ("port", &port), ("transport", transport), ("at", at)];
+        // Brokers of an earlier release refuse the parameter.
+        parameters.extend((!exit.is_empty()).then_some(("exit", exit.as_str())));
         let path = |kind| link("/api/v1/explain", &[&[(kind, user)], &parameters[..]].concat());
         let udp = if transport == "udp" { " --transport udp" } else { "" };
+        let exit = if exit.is_empty() { String::new() } else { format!(" --exit {}", quoted(&exit)) };
         let command = format!(
-            "selvedge explain --user {} --host {} --port {}{udp}{when}",
+            "selvedge explain --user {} --host {} --port {}{udp}{exit}{when}",
             quoted(user),
             quoted(&host),
             quoted(&port)
@@ -213,11 +216,15 @@ impl Question {
     }
 }
 
-/// Resolves a URL, `host:port`, or the name or a host of a segment to a host, port and transport.
-async fn endpoint(visitor: &Visitor, typed: &str, at: &str) -> Result<(String, String, &'static str), String> {
+/// Resolves a URL, `host:port`, or the name or a host of a segment to a host, port and transport, and its exit if any.
+async fn endpoint(
+    visitor: &Visitor,
+    typed: &str,
+    at: &str,
+) -> Result<((String, String, &'static str), String), String> {
     let host = match Target::parse(typed) {
         Ok(Target { host, port: Some(port), is_udp }) => {
-            return Ok((host, port.to_string(), if is_udp { "udp" } else { "tcp" }));
+            return Ok(((host, port.to_string(), if is_udp { "udp" } else { "tcp" }), String::new()));
         }
         Ok(target) => target.host,
         Err(error) if typed.contains(':') => return Err(sentence(&error.to_string())),
@@ -226,7 +233,7 @@ async fn endpoint(visitor: &Visitor, typed: &str, at: &str) -> Result<(String, S
     let answer = visitor.ask.own::<ObjectList>(&link("/api/v1/objects", &[("kind", "Segment"), ("at", at)])).await;
     let segments = segments_in(answer.map_err(|refused| sentence(&refused.why))?);
     if let Some(segment) = segments.iter().find(|segment| segment.name.eq_ignore_ascii_case(typed)) {
-        return Ok(sample(segment));
+        return Ok((sample(segment), exit_of(segment)));
     }
     let Some(segment) = segments.iter().find(|it| it.hosts.iter().any(|own| own.eq_ignore_ascii_case(&host))) else {
         let state = visitor.ask.context.cluster.state();
@@ -235,12 +242,12 @@ async fn endpoint(visitor: &Visitor, typed: &str, at: &str) -> Result<(String, S
             .rows::<WebApplication>()
             .any(|row| row.spec.hostname.eq_ignore_ascii_case(&host) && is_visible(&row.spec.segment))
         {
-            return Ok((host, "443".to_owned(), "tcp"));
+            return Ok(((host, "443".to_owned(), "tcp"), String::new()));
         }
         return Err("No matching application. Enter an application name, host:port or URL.".to_owned());
     };
     let (_, port, transport) = sample(segment);
-    Ok((host.replacen('*', "any", 1), port, transport))
+    Ok(((host.replacen('*', "any", 1), port, transport), exit_of(segment)))
 }
 
 /// Asks the broker to which the user's client is connected, or that has the record; otherwise this one.

@@ -46,6 +46,9 @@ pub struct Join {
     /// Connector: a network that it may reach, such as `10.20.0.0/16` or `10.1.2.3:443`; may be repeated
     #[arg(long, value_name = "NETWORK")]
     allow: Vec<String>,
+    /// Connector: let it be an exit to the internet; it then needs no `--allow`
+    #[arg(long)]
+    exit: bool,
     /// Gateway: a network interface at which the packets of workloads arrive; may be repeated
     #[arg(long)]
     interface: Vec<String>,
@@ -129,7 +132,8 @@ impl Join {
     pub(super) fn check_options(&self, kind: Kind, is_new: bool) -> anyhow::Result<()> {
         let (name, has_certificate) = (kind.name(), self.certificate.key.is_some());
         for (option, is_given, is_needed, is_optional) in [
-            ("--allow", !self.allow.is_empty(), kind == Kind::Connector, false),
+            ("--exit", self.exit, false, kind == Kind::Connector),
+            ("--allow", !self.allow.is_empty(), kind == Kind::Connector && !self.exit, kind == Kind::Connector),
             ("--interface", !self.interface.is_empty(), kind == Kind::Gateway, false),
             ("--host", self.host.is_some(), kind == Kind::Broker, false),
             ("--region", self.place.region.is_some(), false, kind == Kind::Broker),
@@ -154,6 +158,7 @@ impl Join {
         });
         json!({
             "allow": some(&self.allow),
+            "exit": self.exit.then_some(true),
             "interfaces": some(&self.interface),
             "certificates": certificate.map(|files| [files]),
             "acme": acme,

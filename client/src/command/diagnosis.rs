@@ -31,7 +31,11 @@ impl Subject {
             Err(state::Error::NotEnrolled(_)) => seat.state.is_none(),
             Err(_) => false,
         };
-        match Running::of(&seat.profile.name).await.filter(is_meant) {
+        let running = Running::of(&seat.profile.name).await;
+        if running.is_none() && up::exit::is_blocking() {
+            super::report(up::exit::still_blocked());
+        }
+        match running.filter(is_meant) {
             Some(running) => Ok(Self::Machine(Box::new(running))),
             None if seat.state.is_none() && matches!(own, Err(state::Error::NotEnrolled(_))) => {
                 let program = crate::os::PROGRAM;

@@ -139,10 +139,10 @@ pub enum Command {
         #[arg(long, value_name = "CONDITIONS")]
         trusted: Vec<up::Trusted>,
         /// Linux: send all other traffic through this connector group, and block it whenever that fails, until `client down`
-        #[arg(long, value_name = "GROUP", env = "SELVEDGE_EXIT", conflicts_with = "trusted")]
+        #[arg(long, value_name = "GROUP", env = "SELVEDGE_EXIT")]
         exit: Option<String>,
         /// With `--exit`: keep the local network reachable, such as printers
-        #[arg(long, requires = "exit", env = "SELVEDGE_ALLOW_LAN")]
+        #[arg(long, env = "SELVEDGE_ALLOW_LAN")]
         allow_lan: bool,
         #[command(flatten)]
         seat: Seat,
@@ -422,14 +422,17 @@ async fn act(command: Command, context: Option<&str>) -> anyhow::Result<ExitCode
             up::machine_of(&profile)?;
             let stop = signals::with_grace(Duration::ZERO)?;
             let options = options(Seat { state: Some(enrolled_state_dir(seat.state, &seat.profile.name)?), ..seat })?;
+            // An empty variable is how people turn a setting off.
+            let exit = exit.filter(|group| !group.is_empty());
             if exit.is_some() {
+                anyhow::ensure!(trusted.is_empty(), "`--exit` cannot be used with `--trusted`");
                 up::exit::prepare(&profile)?;
             }
             let account = Account::new(options.clone(), Some(Client::start(options, PLATFORM).await?));
             let options = up::Options { profile, pool, except, all_names, forward_from, trusted, exit, allow_lan };
             let result = up::up(&account, options, None, stop.accepting, report).await;
             if up::exit::is_blocking() {
-                report(Report::Trouble(format!("the internet stays blocked until you run `{} down`", os::PROGRAM)));
+                report(up::exit::still_blocked());
             }
             account.stop().await;
             result?;

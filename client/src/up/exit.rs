@@ -64,6 +64,11 @@ pub(crate) fn is_blocking() -> bool {
     ThisMachine::is_blocking()
 }
 
+/// The warning that a block has outlived its client.
+pub(crate) fn still_blocked() -> crate::Report {
+    crate::Report::Trouble(format!("the internet stays blocked until you run `{} down`", crate::os::PROGRAM))
+}
+
 /// Lifts an exit's block, unless another profile still uses it. Returns false if there is none to lift.
 ///
 /// **Errors:** if the machine does not permit it.

@@ -17,7 +17,7 @@ join:
   rule: ""
   audience: ""
 
-# Required: the networks that connectors may reach, whatever the brokers request, such as that of the Services: [10.96.0.0/16].
+# Required unless `config.exit` is true: the networks that connectors may reach, whatever the brokers request, such as that of the Services: [10.96.0.0/16].
 allow: []
 # Names under this domain, as SERVICE.NAMESPACE.DOMAIN, are looked up as Services. The same as `publish.domain` of the JoinRule.
 domain: ""

@@ -196,8 +196,13 @@ impl Search<'_> {
     fn permit(&self, deny: &Loaded, segment: &Segment) -> Option<&str> {
         let within = segment.groups.iter().copied().chain([segment.id()]).map(Some).chain([None]);
         let mut permits = within.filter_map(|within| self.permits.get(&(within, segment.internet))).flatten();
-        let is_denied = |one: &Scope| deny.principals().iter().any(|other| self.overlap(one, other, segment.internet));
-        permits.find(|permit| permit.principals().iter().any(is_denied)).map(|permit| permit.row.name.as_str())
+        let is_for_denied = |permit: &&&Loaded| {
+            let only_workloads = segment.internet && !permit.body().is_ok_and(|body| body.names_user_egress);
+            let is_denied =
+                |one: &Scope| deny.principals().iter().any(|other| self.overlap(one, other, only_workloads));
+            permit.principals().iter().any(is_denied)
+        };
+        permits.find(is_for_denied).map(|permit| permit.row.name.as_str())
     }
 
     /// Returns true if somebody is in both scopes.

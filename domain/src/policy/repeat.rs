@@ -45,6 +45,11 @@ impl Inputs {
         })
     }
 
+    /// Returns true if the request went through an exit.
+    pub fn is_through_exit(&self) -> bool {
+        self.context.exit.is_some()
+    }
+
     /// Name of the principal.
     pub fn name(&self) -> &str {
         self.principal.as_ref().map_or("", |subject| &subject.name)

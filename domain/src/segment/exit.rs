@@ -53,15 +53,16 @@ impl SegmentIndex {
 
     /// Returns true if an endpoint is not on the internet: by its address, by its zone, or because a private segment has it.
     pub fn is_private(&self, endpoint: &Endpoint) -> bool {
-        self.is_private_host(&endpoint.host) || self.servers_at(endpoint).any(|at| !self.entry(at).internet)
+        self.is_private_host(&endpoint.host)
+            || self.servers_at(&endpoint.host).any(|it| !it.internet && self.restricts(it, endpoint))
     }
 
     pub(super) fn walk_exit(&self, View { group, address }: View, endpoint: &Endpoint) -> Vec<Step> {
         let resolved = address.map(|address| Endpoint { host: Host::Address(address), ..*endpoint });
         let both = || std::iter::once(endpoint).chain(&resolved);
         let is_reserving = |entry: &Entry| !entry.internet || entry.connector_groups.contains(&group);
-        let is_reserved = both()
-            .any(|it| self.is_private_host(&it.host) || self.servers_at(it).any(|at| is_reserving(self.entry(at))));
+        let is_reserved =
+            both().any(|it| self.is_private_host(&it.host) || self.servers_at(&it.host).any(is_reserving));
         let step = |(at, by): (usize, String)| {
             let fate = match self.entry(at).has_port(endpoint.transport, endpoint.port) {
                 _ if is_reserved => Fate::Hidden,
@@ -105,11 +106,11 @@ impl SegmentIndex {
         }
     }
 
-    /// The other segments that have an endpoint's host and port, whether or not a narrower one hides them.
-    fn servers_at<'a>(&'a self, endpoint: &'a Endpoint) -> impl Iterator<Item = usize> + 'a {
+    /// The other segments that have a host, at any port, whether or not a narrower one hides them.
+    fn servers_at<'a>(&'a self, host: &'a Host) -> impl Iterator<Item = &'a Entry> + 'a {
         let is_wide = |by: &str| parse_network(by).is_some_and(|network| network.prefix_len() < SERVERS_PREFIX_MIN);
-        let levels = self.levels(&endpoint.host).into_iter().filter(move |(by, _)| !is_wide(by));
-        levels.flat_map(|(_, level)| level).copied().filter(|at| self.restricts(self.entry(*at), endpoint))
+        let levels = self.levels(host).into_iter().filter(move |(by, _)| !is_wide(by));
+        levels.flat_map(|(_, level)| level).map(|at| self.entry(*at))
     }
 
     fn entry(&self, at: usize) -> &Entry {

@@ -133,6 +133,7 @@ impl Survey<'_> {
             let mut groups = row.references.iter().filter_map(|it| self.state.by_id::<rows::Group>(it.id?));
             let why = match &row.allow {
                 _ if is_wanted => "you chose to keep it",
+                _ if self.opens_exit(&row) => "it opens an exit",
                 _ if row.expires_ms != 0 => "it has an end date",
                 _ if groups.any(|it| !self.state.member_end_dates(&it).is_empty()) => "its members have end dates",
                 None if has_conditions(&row) => "its conditions are written in Cedar",
@@ -159,6 +160,16 @@ impl Survey<'_> {
             let mut patterns = segment.hosts.iter().chain(&segment.networks);
             is_named && (super::has_many_ports(&segment) || patterns.any(|pattern| super::is_broad(pattern)))
         })
+    }
+
+    /// Returns true if a permit may be about an exit, whose destinations no list of applications could replace.
+    fn opens_exit(&self, row: &rows::Policy) -> bool {
+        let limits = self.policies.limited_to(row.id());
+        let is_named = |exit: rows::Segment| {
+            limits.as_ref().is_none_or(|all| all.contains(&exit.id()) || exit.groups.iter().any(|it| all.contains(it)))
+        };
+        row.template.contains("\"egress\"")
+            && self.segments.exits().filter_map(|(_, id)| self.state.by_id(id)).any(is_named)
     }
 
     /// Returns true if a permit applies to a segment that must stay as it is.

@@ -221,6 +221,20 @@ fn a_permit_can_be_kept_and_one_with_conditions_in_cedar_is() {
 }
 
 #[test]
+fn a_permit_that_opens_an_exit_is_kept() {
+    let mut company = Company::new();
+    let lines = "{kind: Segment, name: out, exit: true, tcp: ['1-65535'], connector_groups: [g]}
+        {kind: Segment, name: crm, internet: true, hosts: ['*.crm.example'], tcp: ['443'], connector_groups: [g]}
+        {kind: Policy, name: out, allow: {action: egress, groups: [sales]}}";
+    for line in lines.lines() {
+        company.replica.done(company.replica.owner(), apply(crate::testing::objects(line.trim())));
+    }
+    company.used("s0", "eu.crm.example", 443, 1);
+    let draft = company.draft();
+    assert!(draft.replaced.is_empty() && draft.kept[0].why.contains("exit"), "{draft:?}");
+}
+
+#[test]
 fn a_segment_inside_an_inclusive_one_is_not_opened_to_its_users() {
     let mut company = Company::new();
     let segment = |name: &str, host: &str, inclusive| spec::Segment {

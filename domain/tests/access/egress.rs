@@ -129,6 +129,28 @@ fn an_exit_is_limited_and_denied_by_name_address_and_port() {
 }
 
 #[test]
+fn a_private_application_is_closed_to_exits_at_every_port() {
+    let ssh = "{kind: Segment, name: ssh, hosts: [shell.example], networks: [198.51.100.0/24], tcp: ['22'], connector_groups: [g]}";
+    let office = Office::new(&[EXIT, PERMIT, ssh]);
+    assert_eq!(
+        office.reached("shell.example 198.51.100.7 news.example=198.51.100.7 news.example", true),
+        "news.example"
+    );
+}
+
+#[test]
+fn a_deny_of_connect_alone_is_a_gap_for_users_with_egress() {
+    let office = Office::new(&[
+        "{kind: Segment, name: crm, internet: true, hosts: [crm.example], tcp: ['443'], connector_groups: [g]}",
+        "{kind: Policy, name: crm, allow: {action: egress, groups: [sales], segments: [crm]}}",
+        "{kind: Policy, name: no, deny: {action: connect, users: [ann], segments: [crm]}}",
+    ]);
+    let state = &office.replica.state;
+    let gaps = policy::gaps(state, &SegmentIndex::build(state), &PolicyIndex::build(state));
+    assert_eq!(Vec::from_iter(gaps.iter().map(|gap| gap.kind)), [policy::GapKind::Egress]);
+}
+
+#[test]
 fn random_changes_are_all_reported_and_open_nothing_private() {
     let segment =
         |name: &str, more: &str| (Kind::Segment, name.to_owned(), format!("{{kind: Segment, name: {name}, {more}}}"));

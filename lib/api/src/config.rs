@@ -280,7 +280,7 @@ pub struct Simulated {
     pub newly_allowed: u64,
     /// Attempts that are allowed now, and would be denied.
     pub newly_denied: u64,
-    /// Attempts that cannot be evaluated, because their inputs are no longer recorded.
+    /// Attempts that cannot be evaluated, because their inputs are no longer recorded, or their destinations are hidden.
     pub unknown: u64,
     /// The changed verdicts by user and application, most frequent first.
     pub changes: Vec<VerdictChange>,

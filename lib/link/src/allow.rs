@@ -131,10 +131,10 @@ impl Allow {
         self.rules.iter().any(|rule| rule.matches(target.ip().to_canonical(), target.port()))
     }
 
-    /// Like [`Self::lists`], without the rules that are so wide that they stand for the internet.
-    pub fn lists_server(&self, target: SocketAddr) -> bool {
+    /// Returns true if a rule has an address, at any port, and is not so wide that it stands for the internet.
+    pub fn lists_server(&self, address: IpAddr) -> bool {
         let mut narrow = self.rules.iter().filter(|rule| rule.network.prefix_len() >= SERVERS_PREFIX_MIN);
-        narrow.any(|rule| rule.matches(target.ip().to_canonical(), target.port()))
+        narrow.any(|rule| rule.network.contains(&address.to_canonical()))
     }
 
     /// An address with one port of each rule that has it.

@@ -23,6 +23,8 @@ impl Scope {
     pub fn of(name: &str, known: &Zones, is_shared: bool) -> Self {
         let zone = known.zones.iter().filter(|zone| is_in_zone(name, zone)).max_by_key(|zone| zone.len());
         match zone {
+            // A user who is signed out could not sign in again.
+            None if Self::is_internet(name, known) && known.sign_in_hosts.iter().any(|it| it == name) => Self::Public,
             _ if !is_shared && Self::is_internet(name, known) => Self::Private,
             Some(zone) if known.pass.contains(zone) => Self::Pass,
             Some(zone) if zone == "internal" && OTHERS_INTERNAL.iter().any(|other| is_in_zone(name, other)) => {
@@ -54,9 +56,10 @@ mod tests {
     #[test]
     fn a_wildcard_without_a_zone_and_the_names_of_clouds_are_tried_at_both() {
         let known = Zones { zones: vec!["internal".into()], wildcards: vec!["corp.test".into()], ..Zones::default() };
-        let known = Zones { internet: vec!["*.crm.test".into()], ..known };
+        let known = Zones { internet: vec!["*.crm.test".into()], sign_in_hosts: vec!["sso.crm.test".into()], ..known };
         for (name, scope) in [
             ("eu.crm.test", Scope::Private),
+            ("sso.crm.test", Scope::Public),
             ("crm.test", Scope::Public),
             ("crm.internal", Scope::Private),
             ("host.docker.internal", Scope::Pass),

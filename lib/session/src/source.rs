@@ -553,6 +553,7 @@ impl Own {
             networks: zones.as_ref().map(|zones| zones.networks.clone()).unwrap_or_default(),
             search: zones.as_ref().map(|zones| zones.search.clone()).unwrap_or_default(),
             internet: zones.as_ref().map(|zones| zones.internet.clone()).unwrap_or_default(),
+            sign_in_hosts: zones.as_ref().map(|zones| zones.sign_in_hosts.clone()).unwrap_or_default(),
             exits: zones.iter().flat_map(|zones| &zones.exits).map(ExitStatus::from).collect(),
             names: zones.map(|zones| zones.names).unwrap_or_default(),
             certificate_expires_ms: expires_ms,

@@ -41,6 +41,9 @@ pub struct Status {
     /// Those of `names` and `wildcards` that are on the internet, the latter with `*.`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub internet: Vec<String>,
+    /// Hosts of the sign-in pages, which are reached directly even if `internet` or an exit has them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sign_in_hosts: Vec<String>,
     /// The exits that the user may choose.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub exits: Vec<ExitStatus>,
@@ -106,8 +109,18 @@ impl ExitStatus {
 impl Status {
     /// What a broker has said about names; none until one has.
     pub fn known(self) -> Option<Zones> {
-        let Self { zones, names, pass, wildcards, networks, search, internet, .. } = self;
-        Some(Zones { zones: zones?, names, pass, wildcards, networks, search, internet, ..Zones::default() })
+        let Self { zones, names, pass, wildcards, networks, search, internet, sign_in_hosts, .. } = self;
+        Some(Zones {
+            zones: zones?,
+            names,
+            pass,
+            wildcards,
+            networks,
+            search,
+            internet,
+            sign_in_hosts,
+            ..Zones::default()
+        })
     }
 
     /// What to tell the user if none of the attached brokers has a quorum.
@@ -130,8 +143,8 @@ impl Status {
     /// Fills in what was known earlier, if no broker has said anything yet.
     fn or_zones(self, earlier: Option<Zones>) -> Self {
         match earlier.filter(|_| self.zones.is_none()) {
-            Some(Zones { zones, names, pass, wildcards, networks, search, internet, .. }) => {
-                Self { zones: Some(zones), names, pass, wildcards, networks, search, internet, ..self }
+            Some(Zones { zones, names, pass, wildcards, networks, search, internet, sign_in_hosts, .. }) => {
+                Self { zones: Some(zones), names, pass, wildcards, networks, search, internet, sign_in_hosts, ..self }
             }
             None => self,
         }

@@ -14,6 +14,7 @@ use selvedge_broker_audit::Setup;
 use selvedge_domain::Id;
 use selvedge_domain::name::Host;
 use selvedge_domain::policy::Principal;
+use selvedge_domain::segment::HIDDEN_HOST;
 use selvedge_domain::segment::{Endpoint, transport_name};
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::Kind;
@@ -26,9 +27,6 @@ use crate::ground::OfflineGate;
 use crate::limits::Limits;
 use crate::metrics;
 use crate::splice::Counters;
-
-/// Stands for a hidden destination. It is a valid name, so that a recorded decision can still be repeated.
-pub(crate) const HIDDEN_HOST: &str = "hidden.invalid";
 
 /// A session, from its `Open` on.
 pub(crate) struct Session {

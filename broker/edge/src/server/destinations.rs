@@ -106,8 +106,8 @@ fn determine(edge: &Edge, end: &End) -> (Out, Version) {
         let (zones, pass, search) = (zones(|_| true), zones(|zone| zone.pass), zones(|zone| zone.search));
         let (Reachable { names, wildcards, networks, internet }, until_ms) = reachable::of(edge, end, state);
         let (exits, exits_until_ms) = exit::usable(edge, end, state);
-        let has_exits = edge.decider.indexes(state).segments.exits().next().is_some();
-        let sign_in_hosts = if has_exits { phones::sign_in_hosts(state, &edge.public_url) } else { Vec::new() };
+        let has_internet = !internet.is_empty() || edge.decider.indexes(state).segments.exits().next().is_some();
+        let sign_in_hosts = if has_internet { phones::sign_in_hosts(state, &edge.public_url) } else { Vec::new() };
         let zones = Zones { zones, names, pass, wildcards, networks, search, internet, exits, sign_in_hosts };
         (Out::Zones(zones), until_ms.min(exits_until_ms))
     };

@@ -161,7 +161,10 @@ mod tests {
                 "block_list_unreadable a (1-7), connector_ejected a (1-7), connector_offline a (1-7), \
                  connector_too_old a, exit_not_enabled a (1-7), machine_not_ready a (1-7)",
             ),
-            (Object::Machine(EnrolKind::Agent, id), "agent_rules_too_large a, machine_not_ready a (1-7)"),
+            (
+                Object::Machine(EnrolKind::Agent, id),
+                "agent_rules_too_large a, block_list_unreadable a (1-7), machine_not_ready a (1-7)",
+            ),
             (Object::Broker(7), "broker_lags a, disk_slow a, link_slow a"),
             (Object::Application(id), "application_degraded a, application_unreachable a"),
             (Object::ConnectorGroup(id), ""),

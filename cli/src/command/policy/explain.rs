@@ -231,7 +231,11 @@ fn say_recorded(recorded: &AuditLine, then: bool) -> anyhow::Result<()> {
         Some(Record::SessionOpen(open)) => {
             ("allowed", format!("by {}", output::cell(&open.about.policies)), Some(open.revision))
         }
-        Some(Record::SessionDenied(denied)) => ("denied", output::cell(&denied.reason), Some(denied.revision)),
+        Some(Record::SessionDenied(denied)) => {
+            let detail =
+                if denied.detail.is_empty() { String::new() } else { format!(" ({})", output::cell(&denied.detail)) };
+            ("denied", output::cell(&denied.reason) + &detail, Some(denied.revision))
+        }
         _ => ("recorded", "this build cannot read the record; `--json` shows it".to_owned(), None),
     };
     let with = if then { "with the policies of that time" } else { "with the current policies" };

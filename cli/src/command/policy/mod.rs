@@ -87,6 +87,9 @@ pub enum Policy {
         /// Transport protocol
         #[arg(long, value_parser = ["tcp", "udp"], default_value = "tcp")]
         transport: String,
+        /// Through the exit of this connector group
+        #[arg(long, value_name = "GROUP")]
+        exit: Option<String>,
         #[command(flatten)]
         as_of: AsOf,
     },
@@ -120,12 +123,13 @@ pub(crate) async fn run(command: Policy, global: &Global) -> anyhow::Result<Exit
         Policy::Schema { files: true, .. } => output::json(&objects::json_schema())?,
         Policy::Schema { .. } if output::is_json() => output::json(&serde_json::json!({ "schema": SCHEMA }))?,
         Policy::Schema { .. } => output::print(SCHEMA)?,
-        Policy::WhoCan { target, transport, as_of } => {
+        Policy::WhoCan { target, transport, exit, as_of } => {
             let client = super::client(global)?.looking_at(&as_of);
             let (host, port) = app::target::endpoint(&client, &target, None, &transport)
                 .await
                 .map_err(|error| as_of.explain(error))?;
-            let query = [("host", host), ("port", port.to_string()), ("transport", transport)];
+            let mut query = vec![("host", host), ("port", port.to_string()), ("transport", transport)];
+            query.extend(exit.map(|group| ("exit", group)));
             let answer: Verbatim<WhoCan> = client.read("/api/v1/reach/who", &query).await?;
             output::list(&answer, &["name", "directory", "id"], |it| output::cells![it.name, it.directory, it.id])?;
             if !output::is_json() && answer.count > answer.principals.len() {

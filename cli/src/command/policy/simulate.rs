@@ -127,7 +127,10 @@ impl Total {
         }
         self.access.iter().try_for_each(super::effects::preview)?;
         if self.unknown > 0 {
-            warn(format_args!("{} cannot be evaluated: their inputs are no longer in the audit log", self.unknown));
+            warn(format_args!(
+                "{} cannot be evaluated: their inputs are no longer in the audit log, or their destinations are hidden",
+                self.unknown
+            ));
         }
         if self.more {
             warn("there are too many records: older ones were left out");

@@ -78,7 +78,10 @@ impl SystemProxy {
 /// Undoes what a client that was killed has left, and says so.
 pub(crate) async fn restore(profile: &Profile) -> anyhow::Result<&'static str> {
     crate::up::restore(profile).await?;
-    Ok("DNS settings are restored")
+    Ok(match crate::up::exit::is_blocking() {
+        true => "DNS settings are restored; an exit's block stays until you run `selvedge client down`",
+        false => "DNS settings are restored",
+    })
 }
 
 /// A path as part of a command that users are told to run.

@@ -1,5 +1,5 @@
 {{- define "connector.toml" -}}
-{{- if not .Values.allow }}{{ fail "set `allow` to the networks that the connectors may reach, such as that of the Services: `kubectl get servicecidr`" }}{{ end -}}
+{{- if not (or .Values.allow .Values.config.exit) }}{{ fail "set `allow` to the networks that the connectors may reach, such as that of the Services: `kubectl get servicecidr`" }}{{ end -}}
 {{- $config := set (include "selvedge.joining" . | fromYaml) "allow" .Values.allow -}}
 {{- with .Values.domain }}{{ $_ := set $config "domains" (dict . (printf "svc.%s" $.Values.clusterDomain)) }}{{ end -}}
 {{- include "selvedge.toml" (list . $config) -}}

@@ -179,7 +179,13 @@ impl AccessRequest {
 
     /// Returns true if this is a request for a host of a segment. Before rules version 3, it is for all of them.
     pub fn is_for(&self, state: &State, segment: Id, host: &str) -> bool {
-        self.segment == Some(segment) && (state.version() < crate::policy::CAUTIOUS_SINCE || self.host() == host)
+        self.segment == Some(segment)
+            && (state.version() < crate::policy::CAUTIOUS_SINCE || self.host() == host || self.is_for_exit(state))
+    }
+
+    /// Returns true if this is a request for an exit, which is for all its hosts.
+    fn is_for_exit(&self, state: &State) -> bool {
+        self.segment.and_then(|id| state.by_id::<Segment>(id)).is_some_and(|segment| segment.exit)
     }
 }
 
@@ -243,7 +249,7 @@ impl State {
                 segment: row.segment?,
                 at_ms: row.answered_ms,
                 until_ms: row.until_ms,
-                host: row.host().to_owned(),
+                host: if row.is_for_exit(self) { String::new() } else { row.host().to_owned() },
             })
         };
         in_force.filter_map(approval).collect()
@@ -312,6 +318,18 @@ mod tests {
 
     fn answer(request: Id, approved: bool) -> Body {
         Body::AnswerAccess(AnswerAccess { request, approved, life_ms: HOUR_MS, comment: String::new() })
+    }
+
+    #[test]
+    fn an_approval_of_an_exit_is_for_all_its_hosts() {
+        let mut owned = OwnedSegment::new();
+        let exit = "{kind: Segment, name: out, exit: true, tcp: ['443'], connector_groups: [g], owners: [owners]}";
+        let segment = owned.replica.done(owned.replica.owner(), apply(crate::testing::objects(exit)))[0];
+        let ask =
+            RequestAccess { user: owned.ann, segment, target: "a.example:443".into(), ..RequestAccess::default() };
+        let request = owned.replica.done(Actor::BROKER, Body::RequestAccess(ask))[0];
+        owned.replica.done(owned.replica.owner(), answer(request, true));
+        assert_eq!(owned.approvals()[0].host, "");
     }
 
     #[test]

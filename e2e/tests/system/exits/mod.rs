@@ -114,6 +114,9 @@ fn an_exit_reaches_nothing_private_and_ends_with_its_permit() {
         return;
     };
     world.deployment.ok(&["app", "allow", "internet", "--user", "bob@test.example"]);
+    let users = world.deployment.says("policy who-can news.example:443 --exit out");
+    assert!(users.contains("ann@") && users.contains("bob@"), "{users}");
+    assert!(world.deployment.says("policy what-can bob@test.example").contains("internet"));
     world.run("bob", "proxy --exit out");
     wait_for_page(&format!("{PROXY} news.example"), "internet sees");
     let by_name = "wiki.internal hr.corp.test alias.test rebound.test nat64.test neighbour.test broker.test localhost";
@@ -201,7 +204,7 @@ fn block_lists_are_followed_and_named_and_allowed_destinations_can_be_hidden() {
         let denied = world.deployment.record("session.denied", |it| it["host"] == host && it["reason"] == "blocked");
         assert_eq!(denied["detail"], format!("block list {list}"));
         world.client_says(&format!("why {host}"), &format!("on the block list {list}"));
-        let explained = world.deployment.says(&format!("explain {}", denied["denial"].as_str().expect("an ID")));
+        let explained = world.deployment.says(&format!("explain --id {}", denied["denial"].as_str().expect("an ID")));
         assert!(explained.contains(list), "{explained}");
     }
 

@@ -1,10 +1,18 @@
-//! Warnings about applications that lead to the internet.
+//! Applications that lead to the internet: their warnings, and exits in questions.
 
-use selvedge_domain::State;
+use selvedge_broker_context::Problem;
 use selvedge_domain::name::{Pattern, is_in_zone, is_private};
-use selvedge_domain::rows::{Segment, Zone};
+use selvedge_domain::rows::{ConnectorGroup, Segment, Zone};
 use selvedge_domain::segment::{SERVERS_PREFIX_MIN, parse_network};
+use selvedge_domain::state::IndexKey;
 use selvedge_domain::words::some_of;
+use selvedge_domain::{Id, State};
+
+/// The connector group that a request names as its exit.
+pub(super) fn exit_named(state: &State, name: &str) -> Result<Id, Problem> {
+    let group = state.find::<ConnectorGroup>(IndexKey::name(name));
+    Ok(group.ok_or_else(|| Problem::not_found(format!("connector group `{name}` not found")))?.id())
+}
 
 /// Warnings about the applications that were just applied.
 pub(super) fn warnings(state: &State, applied: &[Segment]) -> Vec<String> {

@@ -25,6 +25,7 @@ use selvedge_storage::audit::Record;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
+use super::exits::exit_named;
 use super::reach::{on_each_device, published};
 use super::revisions;
 use super::steps::{CallerSteps, LastConnection, PathSteps, of_verdict};
@@ -130,9 +131,7 @@ pub(crate) async fn explain(
         circumstances = arriving_like(then, circumstances);
     }
     if let Some(name) = &asked.exit {
-        let group = state.find::<selvedge_domain::rows::ConnectorGroup>(selvedge_domain::state::IndexKey::name(name));
-        circumstances.exit =
-            Some(group.ok_or_else(|| Problem::not_found(format!("connector group `{name}` not found")))?.id());
+        circumstances.exit = Some(exit_named(&state, name)?);
     }
     if let Some(lines) = &asked.claims {
         circumstances.claims = claims_of(lines, principal)?;

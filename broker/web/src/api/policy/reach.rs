@@ -10,16 +10,17 @@ use selvedge_broker_context::Problem;
 use selvedge_broker_context::auth::Caller;
 use selvedge_broker_context::input::Params;
 use selvedge_broker_context::read::Seen;
-use selvedge_domain::State as Applied;
 use selvedge_domain::name::{Host, Pattern};
 use selvedge_domain::policy::{self, Context as Circumstances, Principal};
 use selvedge_domain::rows::{
     Device, Directory, PortRange, PortalToken, Posture, Segment, Transport, User, WebApplication, Workload,
 };
 use selvedge_domain::segment::{Endpoint, parse_network, transport_name};
+use selvedge_domain::{Id, State as Applied};
 use serde::Deserialize;
 use utoipa::IntoParams;
 
+use super::exits::exit_named;
 use super::explain::{Asked, behind_portal, circumstances, endpoint, in_each_browser, is_phone, of_program, principal};
 use crate::Context;
 use crate::api::ROWS_MAX;
@@ -36,6 +37,8 @@ pub(crate) struct Application {
     port: u16,
     /// `tcp` (default) or `udp`.
     transport: Option<String>,
+    /// Name of the connector group whose exit the connection goes through.
+    exit: Option<String>,
     /// As of this time: RFC 3339, or a day for its end in UTC. By default now.
     at: Option<String>,
 }
@@ -50,20 +53,23 @@ pub(crate) async fn who_can(
     caller: Caller,
     Params(application): Params<Application>,
 ) -> Result<Json<WhoCan>, Problem> {
-    let Application { host, port, transport, at } = application;
+    let Application { host, port, transport, exit, at } = application;
     let state = past::state(&context, caller.scope.as_ref(), state, at.as_deref()).await?;
     let endpoint =
         endpoint(&behind_portal(&state, Asked { host: Some(host), port: Some(port), transport, ..Asked::default() }))?;
     let task = tokio::task::spawn_blocking(move || {
         crate::api::people::leads::check_endpoint(&context, &state, &caller, &endpoint)?;
         let indexes = context.decider.indexes(&state);
-        if indexes.segments.matched(&endpoint).is_empty() {
+        let exit = exit.filter(|name| !name.is_empty()).map(|name| exit_named(&state, &name)).transpose()?;
+        let segments = indexes.segments.for_request(&Circumstances { exit, ..Circumstances::default() });
+        if segments.matched(&endpoint).is_empty() {
             return Err(Problem::not_found("no application matches this host and port"));
         }
-        let is_published = published(&state).contains(&endpoint);
+        let is_published = exit.is_none() && published(&state).contains(&endpoint);
         let mut answer = WhoCan { count: 0, principals: Vec::new() };
-        for principal in policy::might_reach(&state, &indexes.segments, &indexes.policies, &endpoint) {
-            let reaches = |circumstances| context.decider.decide(&state, principal, &endpoint, &circumstances).allowed;
+        for principal in policy::might_reach(&state, &segments, &indexes.policies, &endpoint) {
+            let reaches =
+                |it| context.decider.decide(&state, principal, &endpoint, &Circumstances { exit, ..it }).allowed;
             let browser = if is_published { in_each_browser(&context, &state, principal) } else { Vec::new() };
             let program = as_program(&context, &state, principal, &endpoint);
             if on_each_device(&context, &state, principal)?.into_iter().chain(browser).chain(program).any(reaches) {
@@ -179,7 +185,7 @@ pub(crate) async fn what_can(
     };
     let task = tokio::task::spawn_blocking(move || {
         let published = published(&state);
-        let reaches = |host: &Host, range: &PortRange| {
+        let reaches = |host: &Host, range: &PortRange, exit: Option<Id>| {
             let (Ok(transport), Ok(port)) = (Transport::try_from(range.transport), u16::try_from(range.first)) else {
                 return false;
             };
@@ -187,13 +193,20 @@ pub(crate) async fn what_can(
             let program =
                 published.contains(&endpoint).then(|| as_program(&context, &state, principal, &endpoint)).flatten();
             let mut each = each.iter().chain(browser.iter().filter(|_| published.contains(&endpoint))).chain(&program);
-            each.any(|circumstances| context.decider.decide(&state, principal, &endpoint, circumstances).allowed)
+            each.any(|it| {
+                context.decider.decide(&state, principal, &endpoint, &Circumstances { exit, ..it.clone() }).allowed
+            })
         };
         let mut applications = Vec::new();
         for segment in state.rows::<Segment>() {
             let (mut hosts, mut ports) = (BTreeSet::new(), BTreeSet::new());
-            for (written, host) in samples(&segment) {
-                for range in segment.ports.iter().filter(|range| reaches(&host, range)) {
+            let exit = segment.connector_groups.first().copied().filter(|_| segment.exit);
+            let mut samples = samples(&segment);
+            if samples.is_empty() {
+                samples.extend(policy::sample_hosts(&segment).into_iter().map(|host| ("*".to_owned(), host)));
+            }
+            for (written, host) in samples {
+                for range in segment.ports.iter().filter(|range| reaches(&host, range, exit)) {
                     hosts.insert(written.clone());
                     ports.insert((range.first, range.last, range.transport));
                 }
