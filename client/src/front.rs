@@ -235,6 +235,13 @@ pub(super) async fn accept(
     }
 }
 
+/// The report about a session that was aborted. None if the program had closed it first: PostgreSQL, for one, answers the
+/// end of TLS with a reset.
+pub(crate) fn ending(target: String, reason: String, from_program: &copy::Direction) -> Option<Report> {
+    let is_harmless = from_program.has_ended() && reason.starts_with(selvedge_proto::frame::APP_RESET_TEXT);
+    (!is_harmless).then_some(Report::Ended { target, reason })
+}
+
 /// Moves bytes between a local connection and a session with `target`. If one side fails, the other is reset.
 pub(super) async fn carry(
     client: &Client,
@@ -244,7 +251,8 @@ pub(super) async fn carry(
     report: &(impl Fn(Report) + Sync),
 ) {
     let counts = Counts::default();
-    let ended = copy::pump(&mut stream, &mut tunnel, &counts, Limits::default()).await;
+    let mut directions = Default::default();
+    let ended = copy::pump_with(&mut directions, &mut stream, &mut tunnel, &counts, Limits::default()).await;
     if matches!(ended, Ended::Clean) {
         return;
     }
@@ -254,6 +262,6 @@ pub(super) async fn carry(
     if matches!(ended, Ended::Second(_)) && !tunnel.is_direct() {
         let session = tunnel.session();
         drop(tunnel);
-        report(Report::Ended { target, reason: client.ending(session).await });
+        ending(target, client.ending(session).await, &directions[0]).into_iter().for_each(report);
     }
 }

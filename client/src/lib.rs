@@ -3,6 +3,7 @@
 
 mod account;
 pub mod command;
+mod credential;
 pub mod down;
 mod forward;
 mod front;

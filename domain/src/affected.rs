@@ -164,6 +164,7 @@ impl Affected {
             | Event::DirectoryPut(_)
             | Event::AccountPut(_)
             | Event::WebCertificatePut(_)
+            | Event::ServerKeyPut(_)
             | Event::PortalTokenPut(_)
             | Event::GroupPut(_)
             | Event::EnrolKeyPut(_)
@@ -217,6 +218,7 @@ impl Affected {
                 | Table::Bar
                 | Table::Account
                 | Table::WebCertificate
+                | Table::ServerKey
                 | Table::DeviceFacts
                 | Table::AccessRequest,
             ) => {}

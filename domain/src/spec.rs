@@ -115,12 +115,15 @@ impl Object {
                     || it.notify_owners
                     || it.exit
                     || it.hide_destinations
+                    || it.credential != 0
             }
             Self::PortalGroup(it) => !it.region.is_empty(),
             Self::Region(it) => !it.audit_boundary.is_empty(),
             Self::Organisation(it) => it.approve_devices || it.password_recovery || it.login_life_s != 0,
             Self::Group(it) => it.prune.is_some(),
-            Self::Policy(it) => !it.delegated_to.is_empty(),
+            Self::Policy(it) => {
+                !it.delegated_to.is_empty() || it.allow.iter().chain(&it.deny).any(|rule| rule.has_accounts())
+            }
             _ => false,
         }
     }
@@ -445,6 +448,11 @@ pub struct Segment {
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(bool, tag = "42")]
     pub hide_destinations: bool,
+    /// Brokers sign users in to this kind of server, with the `accounts` that policies allow. Needs cluster version 5.
+    #[serde(default, with = "Named::<ServerKind>", skip_serializing_if = "is_default")]
+    #[schema(value_type = ServerKind)]
+    #[prost(enumeration = "ServerKind", tag = "43")]
+    pub credential: i32,
     /// Reconnect grace period: how long a disconnected session can be resumed, in seconds; 120 if omitted. With 0, the
     /// session closes immediately.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -485,6 +493,42 @@ pub enum HealthChecks {
     OnAccess = 1,
     /// Never.
     Never = 2,
+}
+
+/// A kind of server for which brokers sign credentials.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema, prost::Enumeration)]
+#[serde(rename_all = "snake_case")]
+#[repr(i32)]
+pub enum ServerKind {
+    /// No credentials are signed.
+    None = 0,
+    /// OpenSSH, with user certificates.
+    Ssh = 1,
+    /// A Kubernetes API server, with tokens.
+    Kubernetes = 2,
+    /// PostgreSQL, with client certificates.
+    Postgres = 3,
+}
+
+impl ServerKind {
+    /// The kind as users write it.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::None => "none",
+            Self::Ssh => "ssh",
+            Self::Kubernetes => "kubernetes",
+            Self::Postgres => "postgres",
+        }
+    }
+
+    /// How credentials name a server: by its host, and by its port unless that is the usual one.
+    pub fn server_name(self, host: &crate::name::Host, port: u16) -> String {
+        match (self, port) {
+            (Self::Ssh, 22) | (Self::Postgres, 5432) => host.to_string(),
+            _ if host.to_string().contains(':') => format!("[{host}]:{port}"),
+            _ => format!("{host}:{port}"),
+        }
+    }
 }
 
 /// Writes the number that protobuf stores as the name of its variant.

@@ -143,6 +143,11 @@ pub fn sentence(record: &Value, names: &Value) -> String {
         "access.requested" => {
             format!("{} requested access to {}: {}", text("/actor_name"), text("/target"), text("/reason"))
         }
+        "credential.issued" => {
+            let accounts =
+                Vec::from_iter(record["accounts"].as_array().into_iter().flatten().map(|one| cell(Some(one))));
+            format!("{} got a credential for {} as {}", who(), target(), some_of(&accounts))
+        }
         "access.change" => access_change(record),
         "edge.strangers" => {
             format!("{} connections from {} were closed ({})", number("/count"), text("/prefix"), text("/reason"))

@@ -189,6 +189,10 @@ def succeed():
     call("GET /ca/export")
     call("GET /ca")
     call("POST /cluster/secret-keys", {"scope": "web"})
+    call("POST /server-keys", {"kind": "ssh"})
+    key = call("GET /server-keys")["server_keys"][0]["name"]
+    call("POST /server-keys/switch", {"name": key})
+    call("POST /server-keys/drop", {"name": key})
     call("POST /cluster/time", {"time_ms": int(time.time() * 1000) + 5_000})
     call("POST /cluster/brokers/{node}/drain", {"draining": False}, {"node": cluster["brokers"][0]["node"]})
     # Not UTF-8, which the web framework notices before any handler.

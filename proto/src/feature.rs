@@ -25,3 +25,5 @@ pub const INSTANCES: &str = "instances";
 pub const OFFLINE: &str = "offline";
 /// A connector's own file makes it an exit.
 pub const EXIT: &str = "exit";
+/// A broker answers a `CredentialRequest`.
+pub const CREDENTIALS: &str = "credentials";

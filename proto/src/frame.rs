@@ -15,6 +15,9 @@ use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_util::codec::{Decoder, Encoder};
 
+/// What brokers tell a client about [`SessionCode::AppReset`].
+pub const APP_RESET_TEXT: &str = "the application reset the connection";
+
 /// Version of the end-to-end frames in this build.
 pub const FRAME_VERSION: u32 = 1;
 /// The feature bit of a session that can outlive its hop.

@@ -383,7 +383,7 @@ fn users_in(body: &Value) -> impl Iterator<Item = &str> {
 
 /// The name of the application that a record is about.
 pub(crate) fn application_in(body: &Value) -> Option<&str> {
-    let is_target = matches!(body["target_kind"].as_str(), Some("application" | "egress"));
+    let is_target = matches!(body["target_kind"].as_str(), Some("application" | "egress" | "account"));
     body[if is_target { "target" } else { "segment_name" }].as_str().filter(|name| !name.is_empty())
 }
 

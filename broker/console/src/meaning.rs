@@ -23,13 +23,18 @@ fn access(rule: &Rule, allows: bool) -> String {
         if rule.action() == Action::Egress { ("destination", " on the internet") } else { ("application", "") };
     let all = match (allows, rule.action()) {
         (true, _) => format!("every {noun}"),
-        (_, Action::Unspecified) => "any application or the internet through a gateway".to_owned(),
+        (_, Action::Unspecified) if !rule.has_accounts() => {
+            "any application or the internet through a gateway".to_owned()
+        }
         _ => format!("any {noun}"),
     };
     let what = or(&[&rule.segments[..], &rule.segment_groups].concat(), &all);
     let clause = |word: &str, given: Option<&Conditions>| {
         given.map(conditions).filter(|text| !text.is_empty()).map(|text| format!("{word} {text}")).unwrap_or_default()
     };
+    let forwarding = if rule.forwarding { " with forwarding" } else { "" };
+    let place =
+        if rule.has_accounts() { format!(" as {}{forwarding}", or(&rule.accounts, "")) } else { place.to_owned() };
     format!("{who} use {what}{place}{}{}", clause(" if", rule.when.as_ref()), clause(", unless", rule.unless.as_ref()))
 }
 

@@ -10,6 +10,7 @@ pub mod overload;
 pub mod phones;
 pub mod routing;
 pub mod secrets;
+pub mod server_credentials;
 #[doc(hidden)]
 pub mod testing;
 mod verdicts;

@@ -172,6 +172,7 @@ pub struct Edge {
     /// Refusals for lack of a quorum. They have their own limit, so that they cannot hide a denial.
     outage_refusals: denials::Recent,
     recorded: inputs::Recorded,
+    recent_states: verdict::accounts::RecentStates,
     /// Principal and segment of sessions that have left the indexes, and whose end is not recorded yet.
     closing: selvedge_proto::places::Places<(Principal, Id)>,
     brokers: watch::Sender<Option<selvedge_proto::control::Brokers>>,
@@ -258,6 +259,7 @@ impl Edge {
             outage_refusals: denials::Recent::default(),
             closing: Default::default(),
             recorded: inputs::Recorded::default(),
+            recent_states: Default::default(),
             brokers: watch::Sender::new(None),
             draining: AtomicBool::new(false),
             unrecorded: AtomicBool::new(false),

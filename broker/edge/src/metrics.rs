@@ -21,6 +21,7 @@ const FENCES_WAITED_FOR: &str = "selvedge_edge_fences_waited_for_total";
 const SECOND_CHOICES: &str = "selvedge_edge_second_choices_total";
 const RESOLVES: &str = "selvedge_edge_resolves_total";
 const QUERIES: &str = "selvedge_edge_queries_total";
+const CREDENTIALS: &str = "selvedge_edge_credentials_total";
 const LIMITED: &str = "selvedge_edge_limited_total";
 const JUDGED: &str = "selvedge_edge_sessions_judged_again_total";
 const PARKED: &str = "selvedge_edge_parked_hops";
@@ -51,6 +52,7 @@ pub(super) fn describe() {
     describe_counter!(SECOND_CHOICES, "sessions that fell back to their second connector");
     describe_counter!(RESOLVES, "names resolved, by outcome");
     describe_counter!(QUERIES, "queries for SRV, TXT and PTR records, by outcome");
+    describe_counter!(CREDENTIALS, "requests for credentials for servers, by outcome");
     describe_counter!(LIMITED, "requests refused by a limit, by limit");
     describe_counter!(JUDGED, "sessions re-evaluated after a change");
     describe_gauge!(SPARES, "spare client-to-connector connections waiting for a session");
@@ -137,6 +139,10 @@ pub(super) fn resolve(outcome: &'static str) {
 
 pub(super) fn query(outcome: &'static str) {
     counter!(QUERIES, "outcome" => outcome).increment(1);
+}
+
+pub(super) fn credential(outcome: &'static str) {
+    counter!(CREDENTIALS, "outcome" => outcome).increment(1);
 }
 
 pub(super) fn limited(limit: &'static str) {

@@ -139,6 +139,7 @@ fn record(change: &Transition<'_>, effect: Effect, who: &BTreeSet<Principal>, in
         }
         Target::Application(name) => ("application", application(&name), name),
         Target::Egress(name) => ("egress", application(&name), name),
+        Target::Account(name, account) => ("account", application(&name), format!("{account} on {name}")),
         Target::Talk(name) => ("talk", state.find::<Policy>(IndexKey::name(&name)).and_then(|it| it.id), name),
     };
     let named = |it: &Principal| NamedPrincipal { id: it.to_string(), name: period::name_of(state, *it).0 };

@@ -87,6 +87,7 @@ fn label(effect: &Effect) -> String {
         Target::Role(role) => format!("administrator role {role}"),
         Target::Delegation(_) => "administrator role lead".to_owned(),
         Target::Application(name) | Target::Egress(name) | Target::Talk(name) => name.clone(),
+        Target::Account(name, account) => format!("the account {account} on {name}"),
     };
     if effect.certainty == Certainty::Always && effect.from_ms.is_none() {
         name

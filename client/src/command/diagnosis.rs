@@ -9,6 +9,7 @@ use anyhow::Context as _;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use selvedge_link::state::{self, State};
+use selvedge_session::credential::{CredentialRequest, Issuance};
 
 use super::{READY_WITHIN, Seat, host_and_port, start, state_dir};
 use crate::terminal::{NO, output};
@@ -68,6 +69,17 @@ impl Subject {
                 client.why(host, port, plea).await
             }
             Self::Machine(running) => running.why(host, port, plea).await,
+        }
+    }
+
+    /// Waits this long for a broker.
+    pub async fn credential(&self, request: &CredentialRequest, wait: Duration) -> Result<Issuance, Error> {
+        match self {
+            Self::Own(client) => {
+                client.ready(wait).await?;
+                client.credential(request).await
+            }
+            Self::Machine(running) => running.credential(request).await,
         }
     }
 

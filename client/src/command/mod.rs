@@ -1,6 +1,7 @@
 //! `selvedge client`: the commands for users and workloads.
 #![allow(missing_docs, reason = "doc comments here are the text of `--help`")]
 
+mod credential;
 pub(crate) mod diagnosis;
 pub mod joining;
 mod page;
@@ -63,6 +64,14 @@ pub enum Command {
         #[command(flatten)]
         seat: Seat,
     },
+    /// Let ssh or kubectl sign in to servers without keys or passwords
+    #[command(subcommand)]
+    Setup(credential::Setup),
+    /// Fetch a short-lived credential for a server; ssh and kubectl run this after `setup`
+    ///
+    /// For SSH it prints nothing, and exits with 1 if there is none. For PostgreSQL it prints the variables that libpq needs.
+    #[command(after_help = ASKS_UP)]
+    Credential(credential::Credential),
     /// Forward a local port to an application
     #[command(aliases = ["forward", "port-forward"])]
     Connect {
@@ -494,6 +503,8 @@ async fn act(command: Command, context: Option<&str>) -> anyhow::Result<ExitCode
             output::line(address)?;
             Ok(ExitCode::SUCCESS)
         }
+        Command::Setup(command) => credential::set_up(command),
+        Command::Credential(args) => credential::fetch(args).await,
         Command::Why { target, request, life, seat } => {
             output::line(diagnosis::why(&target, request, life, seat).await?.trim_end())?;
             Ok(ExitCode::SUCCESS)

@@ -29,7 +29,7 @@ impl Messages {
     }
 }
 
-pub(super) fn say(text: &str) {
+pub(crate) fn say(text: &str) {
     // In one write, so that the command's output cannot split the line. Ignored: the terminal may be closed.
     let _ = std::io::stderr().write_all(format!("selvedge: {}\n", output::clean_lines(text)).as_bytes());
 }

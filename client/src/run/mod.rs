@@ -31,7 +31,7 @@ use crate::os::{self, Launcher, Relay};
 use crate::platform::PROGRAMS;
 use crate::up::namespace::{Layout, Namespace};
 use crate::{Client, Error};
-use messages::say;
+pub(crate) use messages::say;
 
 /// Exit code if `run` itself failed. This and the next three are those of `env`, `timeout` and shells.
 pub(crate) const FAILED: u8 = 125;
@@ -55,6 +55,8 @@ pub(crate) struct Options {
     pub(crate) except: Vec<IpNet>,
     /// Time limit for getting access.
     pub(crate) wait: Duration,
+    /// Further variables for the command.
+    pub(crate) variables: Vec<(String, String)>,
 }
 
 /// How the command gets access.
@@ -86,13 +88,21 @@ pub(crate) async fn run(client: &Client, options: Options, signals: &mut Relay) 
     code
 }
 
+/// Runs a command that has access already, through `client up`.
+pub(crate) async fn run_plainly(options: Options, signals: &mut Relay) -> anyhow::Result<u8> {
+    let launcher = Launcher::plain(&options.command).context("cannot prepare to run the command")?;
+    let code = wait_for(&launcher, &options.variables, &options, signals).await;
+    launcher.close().await;
+    code
+}
+
 async fn prepare(client: &Client, options: &Options) -> anyhow::Result<Prepared> {
     let known = wait_for_access(client, options.wait).await.context("the command was not started")?;
     let (launcher, namespace) = launcher(options).await?;
     let mut tasks = JoinSet::new();
     let access = Access::start(client.clone(), launcher, &known, options.except.clone(), &mut tasks).await;
     let inherited = |name: &str| std::env::var(name).ok();
-    let mut variables = Vec::new();
+    let mut variables = options.variables.clone();
     for forward in &options.forwards {
         variables.extend(ports::forward(&access, forward, namespace.is_some()).await?);
     }
@@ -109,7 +119,7 @@ async fn prepare(client: &Client, options: &Options) -> anyhow::Result<Prepared>
 }
 
 /// Waits until a broker is attached and has sent the zones.
-async fn wait_for_access(client: &Client, within: Duration) -> anyhow::Result<Zones> {
+pub(crate) async fn wait_for_access(client: &Client, within: Duration) -> anyhow::Result<Zones> {
     let deadline = Instant::now() + within;
     loop {
         let status = client.status_now().await?;
@@ -145,23 +155,10 @@ async fn launcher(options: &Options) -> anyhow::Result<(Launcher, Option<Namespa
     Ok((Launcher::plain(&options.command).context("cannot prepare to run the command")?, None))
 }
 
-/// Starts the command, passes signals on to it, and delivers what it has left.
+/// Runs the command, and delivers what it has left.
 async fn attend(prepared: &Prepared, options: &Options, signals: &mut Relay) -> anyhow::Result<u8> {
     let access = &prepared.access;
-    let mut child = match access.launcher.start(&prepared.variables).await.context("cannot start the command")? {
-        Ok(child) => child,
-        Err(error) => {
-            say(&format!("cannot run `{}`: {}", options.command[0].display(), cause::describe(&error)));
-            return Ok(if error.kind() == ErrorKind::NotFound { NOT_FOUND } else { CANNOT_RUN });
-        }
-    };
-    let code = loop {
-        tokio::select! {
-            biased;
-            signal = signals.next() => child.signal(signal).await,
-            code = child.wait() => break code.context("cannot wait for the command")?,
-        }
-    };
+    let code = wait_for(&access.launcher, &prepared.variables, options, signals).await?;
     let is_delivered = tokio::select! {
         () = access.end() => true,
         () = sleep(DELIVERY_TIMEOUT) => false,
@@ -171,4 +168,27 @@ async fn attend(prepared: &Prepared, options: &Options, signals: &mut Relay) -> 
         say("warning: some of what the command sent may not have been delivered");
     }
     Ok(code)
+}
+
+/// Starts the command, and passes signals on to it until it ends.
+async fn wait_for(
+    launcher: &Launcher,
+    variables: &[(String, String)],
+    options: &Options,
+    signals: &mut Relay,
+) -> anyhow::Result<u8> {
+    let mut child = match launcher.start(variables).await.context("cannot start the command")? {
+        Ok(child) => child,
+        Err(error) => {
+            say(&format!("cannot run `{}`: {}", options.command[0].display(), cause::describe(&error)));
+            return Ok(if error.kind() == ErrorKind::NotFound { NOT_FOUND } else { CANNOT_RUN });
+        }
+    };
+    loop {
+        tokio::select! {
+            biased;
+            signal = signals.next() => child.signal(signal).await,
+            code = child.wait() => return code.context("cannot wait for the command"),
+        }
+    }
 }

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use selvedge_proto::cause;
+use selvedge_session::credential::{CredentialRequest, Issuance};
 use tokio::io::BufReader;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
@@ -38,6 +39,14 @@ impl Running {
     /// Like [`crate::Client::why`].
     pub async fn why(&self, host: &str, port: Option<u16>, plea: Option<Plea>) -> Result<String, Error> {
         ThroughSocket(&self.profile).why(host, port, plea).await
+    }
+
+    /// Like [`crate::Client::credential`].
+    pub async fn credential(&self, request: &CredentialRequest) -> Result<Issuance, Error> {
+        match ask(&self.profile, &Question::Credential(request.clone())).await? {
+            Reply::Credential(issuance) => Ok(issuance),
+            _ => Err(odd()),
+        }
     }
 
     /// Like [`crate::Client::ping`], and also tries what this user's programs do with the name.

@@ -1,7 +1,7 @@
 //! The socket on which every user of the machine can ask `client up` about its state and about names.
 //!
-//! **Invariant:** callers learn only what their programs could find out by connecting; they get no ticket and no secret,
-//! and name no file and no cluster. Only the user who runs the client, and its operator, may act in the name of its identity.
+//! **Invariant:** callers learn only what their programs could find out by connecting; they get no ticket, and name no file
+//! and no cluster. Only the user who runs the client, and its operator, may act in the name of its identity, or get a credential.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use selvedge_link::dns::upstream;
 use selvedge_link::state::{self, State};
 use selvedge_proto::cause;
+use selvedge_session::credential::{CredentialRequest, Issuance};
 use selvedge_types::name::Host as Name;
 use serde::{Deserialize, Serialize};
 use tokio::io::BufReader;
@@ -47,6 +48,7 @@ pub(super) enum Question {
     SignOut,
     Claims,
     Bypass { host: String, port: Option<u16> },
+    Credential(CredentialRequest),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -61,6 +63,7 @@ pub(super) enum Reply {
     /// The URL at which to sign in.
     Open(String),
     Claims(Box<Claims>),
+    Credential(Issuance),
     Done,
     Failed(String),
 }
@@ -179,6 +182,14 @@ impl Host {
                 },
                 None => Err(Error::Machine("this client routes nothing yet".to_owned())),
             },
+            Question::Credential(request) if !may_act => match self.account.client()?.scope(&request.host).await {
+                Scope::Public => Ok(Reply::Credential(Issuance::NotApplicable)),
+                _ => Ok(Reply::Credential(Issuance::Refused(format!(
+                    "only {} and the user who signed in to this machine's client get credentials",
+                    os::ADMINISTRATOR
+                )))),
+            },
+            Question::Credential(request) => self.account.client()?.credential(&request).await.map(Reply::Credential),
             Question::Ping { host, port } => self.ping(&host, port).await.map(Reply::Steps),
         }
     }

@@ -16,8 +16,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::{Flow, MTU, Shared};
+use crate::Tunnel;
 use crate::dns;
-use crate::{Report, Tunnel};
 
 /// How long a connection that is cut has to tell its program.
 const RESET_TIMEOUT: Duration = Duration::from_millis(100);
@@ -70,7 +70,8 @@ pub(super) async fn serve(
         let Some((tunnel, target)) = opened else { return broken.cancel() };
         let mut tunnel = tunnel.telling(sent.clone());
         let limits = Limits { cut: Some(&broken), ..Limits::default() };
-        let ended = copy::pump(&mut theirs, &mut tunnel, &Counts::default(), limits).await;
+        let mut directions = Default::default();
+        let ended = copy::pump_with(&mut directions, &mut theirs, &mut tunnel, &Counts::default(), limits).await;
         if !matches!(ended, Ended::Clean) {
             debug!(%ended, "session aborted");
             broken.cancel();
@@ -80,7 +81,7 @@ pub(super) async fn serve(
             let session = tunnel.session();
             drop(tunnel);
             let reason = shared.client.ending(session).await;
-            (shared.report)(Report::Ended { target, reason });
+            crate::front::ending(target, reason, &directions[0]).into_iter().for_each(&*shared.report);
         }
     };
     let cut = async {

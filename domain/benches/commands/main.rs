@@ -117,6 +117,8 @@ fn is_measured(body: &Body) -> bool {
         RegisterClient(_) | PutBroker(_) | Revoke(_) | PutSealingKey(_) | ShareSecretKey(_) | ChangeCa(_)
         | ShareChallenge(_) | LogOutBrowser(_) | Disable(_) | RequestAccess(_) | AnswerAccess(_) | AddPhone(_)
         | ChangePasskeys(_) | ChangePassword(_) | ApproveDevice(_) | RevokePortalToken(_) => false,
+        // At most six keys.
+        AddServerKey(_) | SwitchServerKey(_) | DropServerKey(_) => false,
         // A few rows, and the binding of a new workload that `CreateEnrolKey` measures.
         Readmit(_) | CreatePortalToken(_) => false,
         #[cfg(feature = "next")]

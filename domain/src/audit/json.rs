@@ -160,6 +160,7 @@ fn table(number: u32) -> &'static str {
         Some(Table::Login) => "login",
         Some(Table::Account) => "account",
         Some(Table::WebCertificate) => "web_certificate",
+        Some(Table::ServerKey) => "server_key",
         Some(Table::Site) => "site",
         Some(Table::Placement) => "placement",
         Some(Table::Software) => "software",

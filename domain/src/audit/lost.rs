@@ -31,6 +31,7 @@ fn listing(table: Table) -> Option<(&'static str, &'static [&'static str])> {
         T::PortalGroup => ("PortalGroup", &[]),
         T::WebApplication => ("WebApplication", &[]),
         T::PhoneAccess => ("phone access", &[]),
+        T::ServerKey => ("server key", &[]),
         T::AccessRequest => ("access request", &[]),
         T::Directory => ("directory", &["login"]),
         T::Group => ("group", &["display_name", "external_id", "users", "expires"]),

@@ -269,6 +269,7 @@ listed! {
     Login LoginPut "login",
     Secret SecretPut "secret",
     SecretKey SecretKeyPut "secret key",
+    ServerKey ServerKeyPut "server key",
     Broker BrokerPut "broker",
     Cluster ClusterPut "cluster",
     Ca CaPut "certificate authority",

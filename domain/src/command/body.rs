@@ -309,6 +309,15 @@ pub enum Body {
     /// Replaces a local user's password, and signs them out everywhere.
     #[prost(message, tag = "204")]
     ChangePassword(ChangePassword),
+    /// Stores a key that signs users in to servers.
+    #[prost(message, tag = "205")]
+    AddServerKey(super::AddServerKey),
+    /// Makes such a key the one of its kind that signs.
+    #[prost(message, tag = "206")]
+    SwitchServerKey(crate::Id),
+    /// Deletes such a key.
+    #[prost(message, tag = "207")]
+    DropServerKey(crate::Id),
     /// Renames an administrator token.
     #[cfg(feature = "next")]
     #[prost(message, tag = "1000")]
@@ -338,6 +347,7 @@ impl Body {
             Self::RenameToken(_) => 6,
             Self::SetAutopilot(_) | Self::GrantOffline(_) | Self::MarkAudited(_) => 5,
             Self::ApproveDevice(_) | Self::ChangePassword(_) => 5,
+            Self::AddServerKey(_) | Self::SwitchServerKey(_) | Self::DropServerKey(_) => 5,
             Self::ChangeUser(ChangeUser { change: Some(UserChange::Owner(_) | UserChange::Merge(_)), .. }) => 5,
             Self::SetLimit(set) if set.limit >= crate::limits::Limit::HistoryDays as i32 => 5,
             Self::Apply(apply) if apply.puts.iter().any(super::ApplyPut::needs_version_5) => 5,

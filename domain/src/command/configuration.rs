@@ -49,11 +49,12 @@ impl ApplyPut {
         Self { object: Some(object), compiled, secrets: Vec::new() }
     }
 
-    /// Returns true if it has a field that cluster version 5 added, or is about the egress of users.
+    /// Returns true if it has a field that cluster version 5 added, or is about accounts or the egress of users.
     pub(super) fn needs_version_5(&self) -> bool {
         let template = self.compiled.as_ref().and_then(|it| serde_json::from_str(&it.template).ok());
         self.object.as_ref().is_some_and(spec::Object::needs_version_5)
-            || template.is_some_and(|template| crate::policy::is_about_user_egress(&template))
+            || template
+                .is_some_and(|it| crate::policy::is_about_user_egress(&it) || crate::policy::is_about_accounts(&it))
     }
 
     /// Returns true if it has a kind, protocol or condition that rules version 4 added.
@@ -164,4 +165,15 @@ impl From<spec::Key> for ApplyDelete {
     fn from(key: spec::Key) -> Self {
         Self { kind: key.kind as i32, name: key.name }
     }
+}
+
+/// See [`Body::AddServerKey`](super::Body::AddServerKey).
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct AddServerKey {
+    /// Its ID, its time and whether it signs are ignored.
+    #[prost(message, required, tag = "1")]
+    pub key: crate::rows::ServerKey,
+    /// Sealed for the brokers that serve `web`.
+    #[prost(message, required, tag = "2")]
+    pub private_key: crate::rows::Sealed,
 }

@@ -519,7 +519,7 @@ structs! {
         absolute_timeout_s: u32,
     } + {
         health_checks, check, balance, weights, owners, internet, hold_s, regions, preferred_regions, published_by,
-        renamed_from, disabled, offline_for, delegated_to, notify_owners, exit, hide_destinations
+        renamed_from, disabled, offline_for, delegated_to, notify_owners, exit, hide_destinations, credential
     }
     Policy { name: String, cedar: String, simulate: bool } + { allow, deny, tests, expires, delegated_to }
     Receiver { name: String, address: String, tls_ca: String, tls_name: String } + {

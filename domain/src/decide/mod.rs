@@ -328,6 +328,7 @@ impl<'a> Draft<'a> {
                 }
             }
             Event::WebCertificatePut(row) => self.put(row),
+            Event::ServerKeyPut(row) => self.put(row),
             Event::PortalTokenPut(row) => self.put(row),
             Event::JoinRulePut(row) => self.put(row),
             Event::ChannelPut(row) => {
@@ -644,6 +645,9 @@ fn dispatch(draft: &mut Draft, body: &Body) -> Result<(), Rejected> {
         Body::ChangePasskeys(change) => passkey::change(draft, change),
         Body::ChangePassword(change) => password::change(draft, change),
         Body::ApproveDevice(id) => device_approval::approve(draft, *id),
+        Body::AddServerKey(add) => cluster::server_key::add(draft, add),
+        Body::SwitchServerKey(id) => cluster::server_key::switch(draft, *id),
+        Body::DropServerKey(id) => cluster::server_key::drop_key(draft, *id),
         Body::UseAccount(used) => account::record_use(draft, used),
         Body::RecordMail(mail) => invitation_mail::record(draft, mail),
         Body::ChangeCa(change) => ca::change(draft, change),

@@ -102,7 +102,9 @@ impl Table {
             | Self::Revision
             | Self::Sighting
             | Self::UpdatePlan => Class::Bookkeeping,
-            Self::Ca | Self::LoginCode | Self::Secret | Self::SecretKey | Self::WebCertificate => Class::Secret,
+            Self::Ca | Self::LoginCode | Self::Secret | Self::SecretKey | Self::ServerKey | Self::WebCertificate => {
+                Class::Secret
+            }
         }
     }
 }

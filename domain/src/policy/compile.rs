@@ -121,6 +121,12 @@ pub fn compile(policy: &spec::Policy) -> Result<CompiledPolicy, Error> {
     if let Some(message) = unknown_tag(&template["conditions"]) {
         return Err(Error::Invalid { name: name(), message });
     }
+    if template["effect"] == "permit" && super::is_about_accounts(&template) && policy.allow.is_none() {
+        return Err(Error::Short {
+            name: name(),
+            message: "accounts can only be allowed by `allow` with `accounts`".into(),
+        });
+    }
     let mut numbers: BTreeMap<(String, String), usize> = BTreeMap::new();
     let mut references = Vec::new();
     each_entity(&mut template, too_deep, |kind, id| {

@@ -70,6 +70,9 @@ pub struct Context {
     /// The connector group that the client has chosen as its exit, if the request is to go through that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exit: Option<Id>,
+    /// The account on the server, which makes the action `assume`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account: Option<super::Account>,
 }
 
 /// An approval of a user's request for access to a segment.
@@ -197,12 +200,13 @@ impl Context {
             unknown,
             forwarded,
             exit,
+            account,
         } = self;
         (auth_time_ms, device, source) == (&later.auth_time_ms, &later.device, &later.source)
             && (broker_region, country, client_type) == (&later.broker_region, &later.country, &later.client_type)
             && (attested, posture, claimed) == (&later.attested, &later.posture, &later.claimed)
             && (claims, omitted, approvals) == (&later.claims, &later.omitted, &later.approvals)
-            && (elsewhere, same_server) == (&later.elsewhere, &later.same_server)
+            && (elsewhere, same_server, account) == (&later.elsewhere, &later.same_server, &later.account)
             && (auth_methods, auth_levels) == (&later.auth_methods, &later.auth_levels)
             && (resolved, unknown, forwarded, exit) == (&later.resolved, &later.unknown, &later.forwarded, &later.exit)
     }
@@ -219,6 +223,7 @@ impl Context {
         tags: &Tags,
         approval: Option<&Approval>,
         unknown: &BTreeSet<String>,
+        account: Option<&str>,
         reads: Reads,
     ) -> Result<cedar_policy::Context, Box<dyn std::error::Error>> {
         if reads == Reads::Nothing {
@@ -235,6 +240,7 @@ impl Context {
         context.extend(self.auth_age_s().map(|age_s| ("auth_age".to_owned(), number(age_s))));
         let approval_age_s = approval.map(|approval| self.now_ms.saturating_sub(approval.at_ms) / 1_000);
         context.extend(approval_age_s.map(|age_s| ("approval_age".to_owned(), number(age_s))));
+        context.extend(account.map(|name| ("account".to_owned(), text(name))));
         if reads == Reads::NoRecords {
             return Ok(cedar_policy::Context::from_pairs(context)?);
         }

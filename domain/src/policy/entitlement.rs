@@ -33,6 +33,7 @@ pub struct Entitlements<'a> {
     state: &'a State,
     segments: SegmentIndex,
     endpoints: Vec<Endpoint>,
+    has_credential: bool,
     /// By the name of the policy.
     end_dates: BTreeMap<String, u64>,
     /// At best and at worst.
@@ -60,7 +61,15 @@ impl<'a> Entitlements<'a> {
         });
         let dated = relevant.iter().filter(|it| it.row.expires_ms != 0);
         let end_dates = dated.map(|it| (it.row.name.clone(), it.row.expires_ms)).collect();
-        Self { state, segments: segments.clone(), endpoints, end_dates, for_users, for_workloads }
+        Self {
+            state,
+            segments: segments.clone(),
+            endpoints,
+            has_credential: super::server_kind(state, segment).is_some(),
+            end_dates,
+            for_users,
+            for_workloads,
+        }
     }
 
     /// Returns true if narrower segments took every host and port that was tried.
@@ -96,6 +105,27 @@ impl<'a> Entitlements<'a> {
     /// The same in another state with the same policy revision.
     pub(super) fn of_in(&self, state: &State, principal: Principal, logins: &[Context]) -> Option<Entitlement> {
         self.at(state, principal, logins, state.time_ms())
+    }
+
+    /// The accounts that a principal has on the segment's servers at best.
+    pub fn accounts(&self, principal: Principal, logins: &[Context]) -> BTreeSet<super::Account> {
+        let at_best =
+            if matches!(principal, Principal::Workload(_)) { &self.for_workloads[0] } else { &self.for_users[0] };
+        let endpoints = self.endpoints.iter().filter(|_| self.has_credential);
+        let of = |(endpoint, login): (&Endpoint, &Context)| {
+            let context = Context { claims: login.claims.clone(), now_ms: self.state.time_ms(), ..Context::default() };
+            super::Accounts::of(
+                self.state,
+                &self.segments,
+                at_best,
+                &Request { principal, endpoint: endpoint.clone(), context },
+            )
+        };
+        endpoints
+            .flat_map(|it| logins.iter().map(move |login| (it, login)))
+            .filter_map(of)
+            .flat_map(|it| it.granted)
+            .collect()
     }
 
     /// The first end date at which the principal can no longer reach the segment.
@@ -217,6 +247,8 @@ pub(super) fn can_vary(expression: &Value, claims_vary: bool) -> bool {
     match expression {
         Value::Object(fields) => fields.iter().any(|(operator, operand)| match operator.as_str() {
             "Var" => operand == "context" || operand == "resource",
+            // The account is part of the question.
+            "has" | "." if super::index::reads_account(operand) => false,
             "in" if operand["left"]["Var"] == "resource" => can_vary(&operand["right"], claims_vary),
             "getTag" | "hasTag" if claims_vary => true,
             _ => can_vary(operand, claims_vary),

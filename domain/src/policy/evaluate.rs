@@ -9,6 +9,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
 
+use super::accounts::{self, Account};
 use super::cautious::{WIDER, folded};
 use super::context::{Approval, Reads, texts};
 use super::delegated::Restricted;
@@ -635,18 +636,37 @@ impl<'a> Asked<'a> {
         match loaded.body() {
             _ if self.has_expired(loaded) => Outcome::Unsatisfied,
             Ok(body) if !self.counts(body) => Outcome::Unsatisfied,
+            Ok(body)
+                if body.effect == Effect::Permit && self.account().is_some_and(|it| !accounts::lists(loaded, it)) =>
+            {
+                Outcome::Unsatisfied
+            }
             Ok(body) => {
                 let alone = body.cautious.as_ref().filter(|_| self.is_cautious).unwrap_or(&body.alone);
                 let own = self.evaluate(alone, entities, body.reads);
-                let is_denied_as = |host: &Host| {
-                    let request = self.request(&Endpoint { host: host.clone(), ..self.endpoint.clone() }, body.reads);
+                let is_denied_as = |host: &Host, account| {
+                    let request =
+                        self.request(&Endpoint { host: host.clone(), ..self.endpoint.clone() }, account, body.reads);
                     request.ok().is_none_or(|request| outcome(&request, alone, entities) != Outcome::Unsatisfied)
                 };
                 let mut aliases = self.aliases.iter().filter(|host| loaded.denied_hosts().has(host));
-                if own == Outcome::Unsatisfied && aliases.any(is_denied_as) { Outcome::Satisfied } else { own }
+                let denies_connect = || {
+                    body.effect == Effect::Forbid && self.account().is_some() && is_denied_as(&self.endpoint.host, None)
+                };
+                if own == Outcome::Unsatisfied
+                    && (aliases.any(|host| is_denied_as(host, self.account())) || denies_connect())
+                {
+                    Outcome::Satisfied
+                } else {
+                    own
+                }
             }
             Err(broken) => Outcome::Failed(broken.to_string()),
         }
+    }
+
+    fn account(&self) -> Option<&Account> {
+        self.context.account.as_ref()
     }
 
     pub fn has_expired(&self, loaded: &Loaded) -> bool {
@@ -671,7 +691,7 @@ impl<'a> Asked<'a> {
     }
 
     fn evaluate(&self, alone: &PolicySet, entities: &Entities, reads: Reads) -> Outcome {
-        let request = || self.request(self.endpoint, reads).map_err(|error| error.to_string());
+        let request = || self.request(self.endpoint, self.account(), reads).map_err(|error| error.to_string());
         match self.requests[reads as usize].get_or_init(request) {
             Ok(request) => outcome(request, alone, entities),
             Err(message) => Outcome::Failed(message.clone()),
@@ -679,9 +699,19 @@ impl<'a> Asked<'a> {
     }
 
     /// `observed` is the endpoint that conditions see.
-    fn request(&self, observed: &Endpoint, reads: Reads) -> Result<cedar_policy::Request, Box<dyn std::error::Error>> {
-        let context = self.context.to_cedar(observed, self.tags, self.approval, &self.unknown, reads)?;
-        let action = if self.is_egress { EGRESS.clone() } else { CONNECT.clone() };
+    fn request(
+        &self,
+        observed: &Endpoint,
+        account: Option<&Account>,
+        reads: Reads,
+    ) -> Result<cedar_policy::Request, Box<dyn std::error::Error>> {
+        let name = account.map(|account| account.name.as_str());
+        let context = self.context.to_cedar(observed, self.tags, self.approval, &self.unknown, name, reads)?;
+        let action = match account {
+            Some(_) => ASSUME.clone(),
+            None if self.is_egress => EGRESS.clone(),
+            None => CONNECT.clone(),
+        };
         let principal = uid(self.subject.kind, self.subject.id);
         Ok(cedar_policy::Request::new(principal, action, endpoint_uid(self.endpoint), context, None)?)
     }
@@ -810,6 +840,7 @@ fn good_until_ms(loaded: &Loaded, context: &Context) -> u64 {
 static AUTHORIZER: LazyLock<Authorizer> = LazyLock::new(Authorizer::new);
 static CONNECT: LazyLock<EntityUid> = LazyLock::new(|| named("Action", "connect"));
 static EGRESS: LazyLock<EntityUid> = LazyLock::new(|| named("Action", "egress"));
+static ASSUME: LazyLock<EntityUid> = LazyLock::new(|| named("Action", "assume"));
 
 pub(super) fn uid(kind: &str, id: Id) -> EntityUid {
     named(kind, &id.to_string())

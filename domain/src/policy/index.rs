@@ -510,6 +510,24 @@ pub(crate) fn is_about_user_egress(policy: &Value) -> bool {
     action["op"] == "==" && action["entity"]["id"] == "egress" && (kind == "User" || kind == "Group")
 }
 
+/// Returns true if a policy names the action `assume`, or reads the account.
+pub(crate) fn is_about_accounts(policy: &Value) -> bool {
+    match policy {
+        Value::Object(fields) => {
+            (policy["type"] == "Action" && policy["id"] == "assume")
+                || reads_account(policy)
+                || fields.values().any(is_about_accounts)
+        }
+        Value::Array(items) => items.iter().any(is_about_accounts),
+        _ => false,
+    }
+}
+
+/// Returns true for the operands of `context.account` or `context has account`.
+pub(super) fn reads_account(operands: &Value) -> bool {
+    operands["attr"] == "account" && operands["left"]["Var"] == "context"
+}
+
 /// Returns true if an expression reads an attribute `name`.
 pub(super) fn reads_name(expression: &Value) -> bool {
     match expression {

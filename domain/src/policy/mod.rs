@@ -14,6 +14,7 @@
 //! This module does not know where the state, the time or the facts of the context come from.
 
 pub mod access_map;
+mod accounts;
 mod audience;
 #[cfg(test)]
 mod audience_tests;
@@ -62,6 +63,10 @@ use crate::id::Id;
 use crate::segment::Endpoint;
 use crate::state::State;
 
+pub use accounts::{
+    Account, Accounts, CLOCK_SKEW_MS, CREDENTIAL_LIFE_MS, groups_for_servers, holds_until_ms, name_for_servers,
+    server_kind,
+};
 pub use audience::{Audience, Edits};
 pub(crate) use cautious::granting;
 pub use claims::group_names;
@@ -79,6 +84,7 @@ pub use explain::{
 };
 pub use fact::Fact;
 pub use gaps::{Gap, GapKind, denies_of_networks, gaps};
+pub(crate) use index::is_about_accounts;
 pub(crate) use index::is_about_user_egress;
 pub use index::{Broken, PolicyIndex};
 pub(crate) use names::{Effects, directory_of, names_in, resolve, without_names};

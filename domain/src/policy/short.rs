@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use cedar_policy::EntityId;
 
+use super::accounts::{ACCOUNTS_MAX, Account};
 use super::clock::{DAYS, is_zone};
 use super::context::{CLIENT_TYPES, PLATFORMS};
 use crate::segment::parse_ports;
@@ -32,6 +33,7 @@ pub(super) fn cedar(rule: &Rule, allows: bool) -> Result<String, String> {
     if allows && names_nobody && !rule.anonymous {
         return Err("`allow` needs `groups`, `users` or `workloads`, or `directories` for all their users".into());
     }
+    let account = account_condition(rule, allows)?;
     let places = [("Segment", &rule.segments), ("SegmentGroup", &rule.segment_groups)];
     let (mut principal, whom) = match rule.anonymous {
         true => ("principal is Anonymous".to_owned(), None),
@@ -50,12 +52,14 @@ pub(super) fn cedar(rule: &Rule, allows: bool) -> Result<String, String> {
     let (resource, place) = scope("resource", &places);
     let effect = if allows { "permit" } else { "forbid" };
     let action = match (rule.action(), allows) {
+        (_, true) if account.is_some() => "action in [Action::\"connect\", Action::\"assume\"]",
+        (_, false) if account.is_some() => "action == Action::\"assume\"",
         (Action::Egress, _) => "action == Action::\"egress\"",
         (Action::Connect, _) | (Action::Unspecified, true) => "action == Action::\"connect\"",
         (Action::Unspecified | Action::Talk, _) => "action",
     };
     let mut text = format!("{effect}(\n  {principal},\n  {action},\n  {resource}\n)");
-    let mut conditions: Vec<String> = whom.into_iter().chain(place).collect();
+    let mut conditions: Vec<String> = whom.into_iter().chain(place).chain(account).collect();
     if let Some(when) = &rule.when {
         conditions.extend(all_of(when, !allows)?);
     }
@@ -71,6 +75,30 @@ pub(super) fn cedar(rule: &Rule, allows: bool) -> Result<String, String> {
     }
     text.push(';');
     Ok(text)
+}
+
+/// The condition on the account, if a rule has `accounts`.
+fn account_condition(rule: &Rule, allows: bool) -> Result<Option<String>, String> {
+    if !rule.has_accounts() {
+        return Ok(None);
+    }
+    if rule.accounts.is_empty() || (rule.forwarding && !allows) {
+        return Err("`forwarding` requires `allow` with `accounts`".into());
+    }
+    if rule.anonymous || rule.action() != Action::Unspecified {
+        return Err("`accounts` cannot be combined with `action` or `anonymous`".into());
+    }
+    if rule.accounts.len() > ACCOUNTS_MAX {
+        return Err(format!("a rule can have at most {ACCOUNTS_MAX} accounts"));
+    }
+    if let Some(wrong) = rule.accounts.iter().find(|name| !Account::is_valid_name(name)) {
+        return Err(format!(
+            "{} is not a valid account: use up to 63 letters, digits, `_`, `.` and `-`, and no wildcard",
+            quoted(wrong)
+        ));
+    }
+    // Without an account, the action is `connect`.
+    Ok(Some(format!("(if context has account then {}.contains(context.account) else {allows})", set(&rule.accounts))))
 }
 
 /// Translates a rule about software.

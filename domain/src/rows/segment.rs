@@ -96,6 +96,9 @@ pub struct Segment {
     /// Allowed sessions are recorded without their destination. Since version 5.
     #[prost(bool, tag = "42")]
     pub hide_destinations: bool,
+    /// `ServerKind`. Since version 5.
+    #[prost(enumeration = "spec::ServerKind", tag = "43")]
+    pub credential: i32,
     /// See [`Segment::hold_ms`].
     #[prost(uint32, optional, tag = "14")]
     pub hold_s: Option<u32>,
@@ -237,6 +240,7 @@ impl Segment {
             internet: self.internet,
             exit: self.exit,
             hide_destinations: self.hide_destinations,
+            credential: self.credential,
             hold_s: self.hold_s,
             offline_for: crate::offline::setting_text(self.offline_ms),
             regions: self.regions.clone(),

@@ -71,9 +71,23 @@ pub struct Rule {
     #[serde(default, deserialize_with = "some", skip_serializing_if = "is_default")]
     #[prost(string, repeated, tag = "40")]
     pub directories: Vec<String>,
+    /// Accounts on applications with `credential`: login names, database roles, or groups for Kubernetes. `allow` also allows
+    /// connecting; `deny` denies only these accounts. Needs cluster version 5.
+    #[serde(default, deserialize_with = "some", skip_serializing_if = "is_default")]
+    #[prost(string, repeated, tag = "41")]
+    pub accounts: Vec<String>,
+    /// With `accounts`: allow SSH to forward ports, agents and X11.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(bool, tag = "42")]
+    pub forwarding: bool,
 }
 
 impl Rule {
+    /// Returns true if it is about the action `assume`.
+    pub fn has_accounts(&self) -> bool {
+        !self.accounts.is_empty() || self.forwarding
+    }
+
     /// Returns true if it is for agents.
     pub fn is_about_talk(&self) -> bool {
         self.action() == Action::Talk || !self.software.is_empty() || !self.to.is_empty()

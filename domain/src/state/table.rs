@@ -178,6 +178,8 @@ tables! {
     RecentLogout = 62: rows::RecentLogout,
     /// Until when connectors may carry sessions without a quorum.
     OfflineGrant = 63: rows::OfflineGrant,
+    /// Keys that sign users in to servers.
+    ServerKey = 64: rows::ServerKey,
 }
 
 /// A secondary index key of a row.

@@ -133,6 +133,7 @@ impl Survey<'_> {
             let mut groups = row.references.iter().filter_map(|it| self.state.by_id::<rows::Group>(it.id?));
             let why = match &row.allow {
                 _ if is_wanted => "you chose to keep it",
+                Some(rule) if rule.has_accounts() => "it allows accounts",
                 _ if self.opens_exit(&row) => "it opens an exit",
                 _ if row.expires_ms != 0 => "it has an end date",
                 _ if groups.any(|it| !self.state.member_end_dates(&it).is_empty()) => "its members have end dates",

@@ -39,5 +39,5 @@ commands! {
         CertificateIssued MoveConnector DeleteConnector AssignAddress ReportInventory SetMode ConfirmMode CutSessions
         PutCheckpointKey ReportRollback RecordAlerts RecordMail RecordSightings ChangeSync SetAutopilot GrantOffline
         ConfirmLogins AskLoginCode AnswerLoginCode ChangePasskeys UseAccount OrderCertificate PublishSigningKey ShareChallenge
-        MarkAudited ApproveDevice ChangePassword;
+        MarkAudited ApproveDevice ChangePassword AddServerKey SwitchServerKey DropServerKey;
 }

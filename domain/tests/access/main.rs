@@ -4,6 +4,7 @@
 //! A failure prints a minimal sequence, which can be pasted into `cases`. `SELVEDGE_ACCESS_S=1200` runs for that many
 //! seconds, from the seed in `PROPTEST_RNG_SEED`.
 
+mod accounts;
 mod cases;
 mod checks;
 mod commands;

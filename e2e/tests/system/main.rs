@@ -79,6 +79,7 @@ mod routing;
 mod run;
 mod scim;
 mod selftest;
+mod server_credentials;
 mod services;
 mod setup;
 mod sigma;

@@ -101,6 +101,7 @@ impl AccessChange {
         let what = match self.kind.as_str() {
             "role" => format!("the role {name}"),
             "delegation" => format!("the team lead's role for {name}"),
+            "account" => format!("the account {name}"),
             "egress" => format!("egress to {name}"),
             "talk" => format!("connections by policy `{name}`"),
             _ => name.clone(),

@@ -294,6 +294,9 @@ pub struct PrincipalView {
     pub name: String,
     /// Name of the user's directory.
     pub directory: Option<String>,
+    /// The accounts on an application with `credential`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub accounts: Vec<String>,
 }
 
 /// What a user or workload can reach.
@@ -314,4 +317,7 @@ pub struct ReachableView {
     pub hosts: Vec<String>,
     /// Ports, such as `443`, `8000-8099` or `53/udp`.
     pub ports: Vec<String>,
+    /// The accounts on an application with `credential`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub accounts: Vec<String>,
 }

@@ -47,6 +47,7 @@ pub mod receivers;
 pub mod record;
 pub mod requests;
 pub mod review;
+pub mod server_keys;
 pub mod sessions;
 pub mod sync;
 #[cfg(test)]

@@ -73,6 +73,9 @@ pub enum Record {
     /// A user requested access that somebody has to approve.
     #[serde(rename = "access.requested")]
     AccessRequested(Box<AccessRequested>),
+    /// A broker signed a credential for a server.
+    #[serde(rename = "credential.issued")]
+    CredentialIssued(Box<CredentialIssued>),
     /// Principals gained or lost access.
     #[serde(rename = "access.change")]
     AccessChange(AccessChangeRecord),
@@ -94,7 +97,7 @@ pub enum Record {
 }
 
 /// All kinds of records, and `seal`, which only receivers get.
-pub const KINDS: [&str; 24] = [
+pub const KINDS: [&str; 25] = [
     "session.open",
     "session.move",
     "session.traffic",
@@ -112,6 +115,7 @@ pub const KINDS: [&str; 24] = [
     "admin.change",
     "enforce.receipt",
     "access.requested",
+    "credential.issued",
     "access.change",
     "edge.strangers",
     "broker.overload",
@@ -142,6 +146,7 @@ impl Record {
             Self::AdminChange(_) => "admin.change",
             Self::EnforceReceipt(_) => "enforce.receipt",
             Self::AccessRequested(_) => "access.requested",
+            Self::CredentialIssued(_) => "credential.issued",
             Self::AccessChange(_) => "access.change",
             Self::Strangers(_) => "edge.strangers",
             Self::BrokerOverload(_) => "broker.overload",
@@ -602,6 +607,35 @@ pub struct EnforceReceipt {
     /// The connectors that had not confirmed it, through which this broker may still serve offline by an older state.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub open_connectors: Vec<crate::change::OpenConnector>,
+}
+
+/// A broker signed a credential with which a user or workload signs in to a server.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct CredentialIssued {
+    /// Who got it.
+    pub party: Party,
+    /// `ssh`, `kubernetes` or `postgres`.
+    pub credential: String,
+    /// The server.
+    pub host: String,
+    /// Its port.
+    pub port: u16,
+    /// ID of the application.
+    pub segment: String,
+    /// Its name.
+    pub segment_name: String,
+    /// The accounts in it.
+    pub accounts: Vec<String>,
+    /// Its serial number, or a token's `jti`.
+    pub serial: u64,
+    /// Name of the key that signed it.
+    pub key: String,
+    /// When it expires, in milliseconds since the Unix epoch.
+    pub expires_ms: u64,
+    /// The policies that allow the party's accounts there.
+    pub policies: Vec<String>,
+    /// The log position of the decision.
+    pub position: Id,
 }
 
 /// A user requested access that somebody has to approve. The answer is an `admin.change`.

@@ -96,6 +96,9 @@ pub struct Entitled {
     pub policies: Vec<String>,
     /// Policies that deny it in some circumstances.
     pub limited_by: Vec<String>,
+    /// The accounts that it can have on an application with `credential`; not known for a period.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub accounts: Vec<String>,
     /// When they last had a session: cluster time in milliseconds.
     pub last_used_ms: Option<u64>,
     /// When an end date takes this access away: cluster time in milliseconds.
@@ -267,7 +270,12 @@ impl Review {
                 it.name.clone(),
                 it.directory.clone().unwrap_or_default(),
                 it.id.clone(),
-                format!("{}{}", if it.conditional { "conditional" } else { "always" }, it.until()),
+                format!(
+                    "{}{}{}",
+                    if it.conditional { "conditional" } else { "always" },
+                    it.until(),
+                    it.with_accounts()
+                ),
                 it.policies.join(", "),
             ];
             match &it.period {
@@ -309,11 +317,17 @@ impl Entitled {
         let access = if self.conditional { "conditional" } else { "always" };
         let limited = if self.limited_by.is_empty() { "" } else { "; limited by " };
         format!(
-            "{access}{}; allowed by {}{limited}{}",
+            "{access}{}{}; allowed by {}{limited}{}",
             self.until(),
+            self.with_accounts(),
             self.policies.join(", "),
             self.limited_by.join(", ")
         )
+    }
+
+    /// `; accounts: NAMES` if it can have any.
+    pub fn with_accounts(&self) -> String {
+        if self.accounts.is_empty() { String::new() } else { format!("; accounts: {}", self.accounts.join(", ")) }
     }
 
     /// `, until TIME` if the access has an end date.

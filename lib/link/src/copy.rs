@@ -260,6 +260,11 @@ impl Direction {
         Self { buffer: buffer.as_slice().into(), ended, failed, done, ..Self::default() }
     }
 
+    /// Returns true if its source has closed cleanly.
+    pub fn has_ended(&self) -> bool {
+        self.ended
+    }
+
     /// The state for [`Direction::restore`].
     pub fn snapshot(&self) -> Snapshot {
         Snapshot { buffer: self.buffer.to_vec(), ended: self.ended, failed: self.failed.is_some(), done: self.done }

@@ -10,6 +10,7 @@ pub mod applications;
 mod attempt;
 mod branding;
 mod contacts;
+pub mod credential;
 pub mod dns;
 mod echo;
 pub mod egress;

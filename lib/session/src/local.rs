@@ -29,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use super::applications::Applications;
+use super::credential::{CredentialRequest, Issuance};
 use super::origin::Origin;
 use super::refusals::Refusal;
 use super::source::{Begun, Own, Verdict, Waiting, Wish};
@@ -83,6 +84,7 @@ enum Question {
         name: String,
         kind: i32,
     },
+    Credential(CredentialRequest),
     Status,
     Applications,
     Refusals,
@@ -171,6 +173,7 @@ enum Reply {
     Records(Vec<u8>),
     Status(Box<Status>),
     Applications(Applications),
+    Credential(Issuance),
     Refusals(Vec<Refusal>),
     Logo(String),
     Ending(String),
@@ -258,6 +261,9 @@ async fn answer(own: &Arc<Own>, places: &Semaphore, stream: Accepted) -> io::Res
         Question::Refusals => Reply::Refusals(own.refusals.all()),
         Question::Applications => {
             own.applications().await.map_or_else(|error| Reply::Failed(error.to_string()), Reply::Applications)
+        }
+        Question::Credential(request) => {
+            own.credential(&request).await.map_or_else(|error| Reply::Failed(error.to_string()), Reply::Credential)
         }
         Question::Adopt { grant } => {
             own.adopt(grant).await;
@@ -459,6 +465,14 @@ impl Guest {
                 Ok(Begun { broker, way, ticket, handshake: None, name: None, answer: Waiting::Guest(self) })
             }
             Reply::Overloaded { retry_after_ms } => Err(Error::Overloaded { retry_after_ms }),
+            Reply::Failed(reason) => Err(Error::Local(reason)),
+            _ => Err(odd()),
+        }
+    }
+
+    pub(super) async fn credential(mut self, request: &CredentialRequest) -> Result<Issuance, Error> {
+        match self.ask(&Question::Credential(request.clone())).await? {
+            Reply::Credential(issuance) => Ok(issuance),
             Reply::Failed(reason) => Err(Error::Local(reason)),
             _ => Err(odd()),
         }

@@ -110,6 +110,21 @@ const SEGMENT: Layout = &[
         ],
     ),
     folded(
+        "Sign-in to the server",
+        "",
+        &[optional(
+            "credential",
+            "Credential",
+            Choice(&[
+                ("", "None"),
+                ("ssh", "SSH certificate"),
+                ("kubernetes", "Kubernetes token"),
+                ("postgres", "PostgreSQL certificate"),
+            ]),
+            "Policies list the accounts. “selvedge app server-config” prints the server's settings",
+        )],
+    ),
+    folded(
         "Internet",
         "",
         &[
@@ -297,6 +312,19 @@ const POLICY: Layout = &[
             optional("rule.segments", "Applications", Names(Objects(Kind::Segment)), ""),
             optional("rule.segment_groups", "Application groups", Names(Objects(Kind::SegmentGroup)), ""),
             optional("everything", "All applications", Flag, ""),
+        ],
+    ),
+    folded(
+        "Accounts on servers",
+        "",
+        &[
+            optional(
+                "rule.accounts",
+                "Accounts",
+                Words,
+                "Login names, database roles or Kubernetes groups, on applications with a credential",
+            ),
+            optional("rule.forwarding", "Allow SSH forwarding", Flag, "Ports, agents and X11"),
         ],
     ),
     section("Duration", &[optional("expires", "End date", Text, "Default: none")]),

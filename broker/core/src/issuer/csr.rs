@@ -82,7 +82,7 @@ impl Csr {
         Ok(())
     }
 
-    pub(super) fn public_key(&self) -> &SubjectPublicKeyInfo {
+    pub(crate) fn public_key(&self) -> &SubjectPublicKeyInfo {
         &self.public_key
     }
 

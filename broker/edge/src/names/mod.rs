@@ -3,6 +3,7 @@
 pub(crate) mod cache;
 mod canonical;
 pub(crate) mod catalogue;
+pub(crate) mod credential;
 pub(crate) mod echo;
 pub(crate) mod exists;
 pub(crate) mod exit;

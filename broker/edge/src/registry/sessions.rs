@@ -51,6 +51,8 @@ pub(crate) struct Session {
     pub(crate) blocked_by: OnceLock<String>,
     /// Its destination is neither recorded nor listed.
     pub(crate) is_hidden: AtomicBool,
+    /// Set once it has been evaluated in a cluster that issues credentials.
+    pub(crate) accounts: Mutex<Option<HeldAccounts>>,
     pub(crate) program: Option<String>,
     /// A copy of what its hop will begin with, until the first connector is dialled.
     pub(crate) client_hello: Mutex<Vec<u8>>,
@@ -94,6 +96,15 @@ pub(crate) struct Session {
 struct Route {
     segment: Option<Id>,
     connector: Option<Id>,
+}
+
+/// The accounts that a session may be using on its server.
+pub(crate) struct HeldAccounts {
+    pub(crate) names: BTreeSet<String>,
+    /// Of the state that they are from.
+    pub(crate) position: Id,
+    /// When the last credential for an account that was lost before the session expires.
+    pub(crate) ends_ms: u64,
 }
 
 /// The address that a connector has connected to.
@@ -155,6 +166,7 @@ impl Session {
             denied_address: OnceLock::new(),
             blocked_by: OnceLock::new(),
             is_hidden: AtomicBool::new(false),
+            accounts: Mutex::default(),
             reported: OnceLock::new(),
             setup: OnceLock::new(),
             ended: SetOnce::new(),

@@ -15,8 +15,8 @@ use selvedge_proto::control::{
     self as wire, FromBroker, FromEnd, Hello, LeaseLeft, Ping, Pong, Renewed, UpdateStatus, Upgrade, control_server,
 };
 use selvedge_proto::feature::{
-    AUTHORITIES, DIALLED_ADDRESS, EXIT, INSTANCES, KEEPS_DIRECT, OFFLINE, PHONES, RESTS, RESUME, RULES_IN_PARTS,
-    STAYS_ATTACHED, WEB_APPLICATIONS_3,
+    AUTHORITIES, CREDENTIALS, DIALLED_ADDRESS, EXIT, INSTANCES, KEEPS_DIRECT, OFFLINE, PHONES, RESTS, RESUME,
+    RULES_IN_PARTS, STAYS_ATTACHED, WEB_APPLICATIONS_3,
 };
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::Kind;
@@ -275,7 +275,7 @@ fn own_hello(edge: &Edge, state: &State, stream: u64) -> Hello {
         stream,
         node: edge.ground.node(),
         name: edge.name.clone(),
-        features: vec![RESUME.to_owned(), KEEPS_DIRECT.to_owned()],
+        features: vec![RESUME.to_owned(), KEEPS_DIRECT.to_owned(), CREDENTIALS.to_owned()],
         uptime_ms: edge.started.elapsed().as_millis() as u64,
         ..Hello::default()
     }
@@ -487,6 +487,9 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
         In::Why(ask) if is_caller => {
             selvedge_proto::spawn(resolve::explain(edge.clone(), end.clone(), ask));
         }
+        In::CredentialRequest(ask) if matches!(end.kind(), Kind::Client | Kind::Workload) => {
+            selvedge_proto::spawn(crate::names::credential::answer(edge.clone(), end.clone(), ask));
+        }
         In::LogoWanted(ask) if end.kind() == Kind::Client => branding::send_logo(edge, end, ask.request),
         In::Posture(signed) if end.kind() == Kind::Client => posture::take(edge, end, signed),
         In::HostReport(report) if end.kind() == Kind::Agent => {
@@ -534,6 +537,7 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
         | In::Egress(_)
         | In::Forward(_)
         | In::Why(_)
+        | In::CredentialRequest(_)
         | In::LogoWanted(_)
         | In::TicketsWanted(_)
         | In::HostReport(_)

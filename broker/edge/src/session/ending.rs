@@ -184,7 +184,7 @@ const ACCESS_ENDED: &str = "access ended";
 fn code_reason(code: SessionCode) -> &'static str {
     match code {
         SessionCode::AppRefused => "the application's port is closed",
-        SessionCode::AppReset => "the application reset the connection",
+        SessionCode::AppReset => selvedge_proto::frame::APP_RESET_TEXT,
         SessionCode::PeerGone => "the application's connector is not responding",
         SessionCode::ConnectorDraining => "the application's connector was stopped; connect again",
         SessionCode::NotAllowed => "the connector's `allow` list no longer permits the application",

@@ -22,6 +22,7 @@ use crate::caller::standing;
 use crate::caller::standing::Unfit;
 use crate::registry::ends::End;
 use crate::registry::sessions::{Session, Touched};
+use crate::verdict::accounts::has_server_keys;
 use crate::{Edge, metrics};
 
 /// Stands in for the edge, which the cluster has to be given before it exists. Until [`Hook::set`] there is nothing to
@@ -56,7 +57,10 @@ impl Enforcer for Hook {
 
     fn is_idle(&self) -> bool {
         // This is Raft's thread, which must not wait for a lock that the console may hold at low priority.
-        self.edge().is_none_or(|edge| edge.sessions.is_surely_empty() && edge.ends.is_surely_empty())
+        self.edge().is_none_or(|edge| {
+            // A later session may use a credential from before a change.
+            edge.sessions.is_surely_empty() && edge.ends.is_surely_empty() && !has_server_keys(&edge.ground.state())
+        })
     }
 }
 
@@ -99,6 +103,7 @@ impl Edge {
     }
 
     fn enforce_touched(self: &Arc<Self>, state: &Arc<State>, touched: &Touched, ends: bool) -> Confirmation {
+        self.recent_states.push(state, touched, self.ground.now_ms());
         if ends {
             // An end may have attached in a later state than the one that is being enforced.
             self.check_ends(&self.ground.state(), touched);

@@ -6,6 +6,7 @@ mod ca;
 mod carry;
 mod changes;
 mod checkpoints;
+mod credentials;
 mod delegation;
 mod drain;
 mod early_hello;

@@ -37,15 +37,17 @@ const HOW: &str = "request it with `selvedge client why HOST:PORT --request REAS
 /// Requests an approval, and tells the user what happened.
 pub(crate) async fn request(edge: &Edge, caller: &Caller, endpoint: &Endpoint, ask: &Why) -> Option<String> {
     let state = edge.ground.state();
-    let unapproved = match edge.decide(&state, caller, endpoint) {
-        Err(Refusal::Unapproved(unapproved)) => unapproved,
-        Ok(_) => return Some("you already have access: no request was created".to_owned()),
+    let segment = match edge.decide(&state, caller, endpoint) {
+        Err(Refusal::Unapproved(unapproved)) => unapproved.segment,
+        Ok(_) => match edge.approves_accounts(&state, caller, endpoint) {
+            Some(segment) => segment,
+            None => return Some("you already have access: no request was created".to_owned()),
+        },
         Err(_) => return None,
     };
     let Principal::User(user) = caller.principal else { return None };
     let target = format!("{}:{}", endpoint.host, endpoint.port);
-    let (segment, reason) = (unapproved.segment, ask.reason.clone());
-    let body = RequestAccess { user, segment, target, reason, life_ms: ask.life_ms };
+    let body = RequestAccess { user, segment, target, reason: ask.reason.clone(), life_ms: ask.life_ms };
     if let Err(error) = edge.ground.propose(Body::RequestAccess(body)).await {
         return Some(format!("your request was not accepted: {error}"));
     }

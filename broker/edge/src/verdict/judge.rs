@@ -82,7 +82,8 @@ impl Edge {
         if let Some(forbidden) = self.forbids_dialled(session, state) {
             return Err(Refusal::Policy(forbidden));
         }
-        let mut good_until_ms = verdict.good_until_ms.min(session.caller.good_until_ms(state));
+        let accounts_ms = self.check_accounts(session, state).ok_or(Refusal::Caller(SessionCode::PolicyChanged))?;
+        let mut good_until_ms = verdict.good_until_ms.min(session.caller.good_until_ms(state)).min(accounts_ms);
         // Once the lease is back, such a leg only waits for the next one.
         if let Some(gate) = session.offline.as_ref().filter(|_| !self.ground.lease_open()) {
             let segment = verdict.segment.and_then(|id| state.by_id(id)).unwrap_or_default();

@@ -23,6 +23,7 @@ use crate::Route;
 pub use audit::{activity, flows, review, top};
 use audit::{channels, events, receivers, totals};
 pub use cluster::health;
+pub(crate) use cluster::server_keys;
 use cluster::{backups, brokers, ca, certificate, secret_keys, votes};
 use machines::{
     agents, deleting, ends, gateways, join_rules, phones, portals, posture, readmissions, sessions, updates,
@@ -85,6 +86,10 @@ pub fn routes() -> Vec<Described> {
         entry(Own, routes!(ca::roll_back)),
         entry(Read, routes!(secret_keys::list)),
         entry(Own, routes!(secret_keys::rotate)),
+        entry(Read, routes!(server_keys::list)),
+        entry(Manage, routes!(server_keys::add)),
+        entry(Manage, routes!(server_keys::switch)),
+        entry(Manage, routes!(server_keys::drop_key)),
         for_leads(entry(Read, routes!(config::list))),
         for_leads(entry(Manage, routes!(config::apply))),
         entry(Read, routes!(policy::applications::list)),

@@ -86,6 +86,7 @@ pub(crate) fn router(context: Arc<Context>, console: Console) -> Router {
         (with_state(login::routes(), &context.identity), ENROL_BODY_BYTES_MAX, Problem::into_response),
         (with_state(login::pages(), &context.identity), ENROL_BODY_BYTES_MAX, Problem::into_response),
         (download::routes(), ENROL_BODY_BYTES_MAX, Problem::into_response),
+        (crate::api::server_keys::public_routes(), ENROL_BODY_BYTES_MAX, Problem::into_response),
         (console.routes, ENROL_BODY_BYTES_MAX, Problem::into_response),
     ];
     serve(context, Origin::Listener, surfaces).layer(Extension(api)).layer(Extension(pages))

@@ -24,6 +24,7 @@ pub mod release;
 pub mod rescue;
 #[cfg(feature = "broker")]
 pub mod restore;
+pub(crate) mod server_keys;
 mod votes;
 
 use std::io::Write as _;
@@ -175,6 +176,9 @@ pub enum Command {
         #[arg(long, requires = "rotate", value_parser = PossibleValuesParser::new(SecretScope::ALL.map(SecretScope::name)))]
         scope: Option<String>,
     },
+    /// List or rotate the keys that sign users in to SSH, Kubernetes and PostgreSQL servers
+    #[command(arg = output::json_flag())]
+    ServerKeys(server_keys::ServerKeys),
     /// Change how long brokers continue without a quorum
     #[command(arg = output::json_flag())]
     Settings {
@@ -365,6 +369,7 @@ pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<Exi
             output::table(&["limit", "value"], Limit::ALL.map(row))?;
             Ok(ExitCode::SUCCESS)
         }
+        Command::ServerKeys(args) => server_keys::run(args, &client).await,
         Command::SecretKeys { rotate: true, scope } => {
             let scopes =
                 scope.map_or_else(|| SecretScope::ALL.map(|scope| scope.name().to_owned()).to_vec(), |s| vec![s]);

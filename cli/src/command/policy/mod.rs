@@ -131,7 +131,14 @@ pub(crate) async fn run(command: Policy, global: &Global) -> anyhow::Result<Exit
             let mut query = vec![("host", host), ("port", port.to_string()), ("transport", transport)];
             query.extend(exit.map(|group| ("exit", group)));
             let answer: Verbatim<WhoCan> = client.read("/api/v1/reach/who", &query).await?;
-            output::list(&answer, &["name", "directory", "id"], |it| output::cells![it.name, it.directory, it.id])?;
+            match answer.principals.iter().any(|it| !it.accounts.is_empty()) {
+                true => output::list(&answer, &["name", "directory", "id", "accounts"], |it| {
+                    output::cells![it.name, it.directory, it.id, it.accounts]
+                })?,
+                false => output::list(&answer, &["name", "directory", "id"], |it| {
+                    output::cells![it.name, it.directory, it.id]
+                })?,
+            }
             if !output::is_json() && answer.count > answer.principals.len() {
                 output::line(format_args!("and {} more", answer.count - answer.principals.len()))?;
             }
@@ -143,9 +150,14 @@ pub(crate) async fn run(command: Policy, global: &Global) -> anyhow::Result<Exit
             }
             let answer: Verbatim<WhatCan> =
                 super::client(global)?.looking_at(&as_of).read("/api/v1/reach/what", &query).await?;
-            output::list(&answer, &["application", "hosts", "ports"], |it| {
-                output::cells![it.segment, it.hosts, it.ports]
-            })?;
+            match answer.applications.iter().any(|it| !it.accounts.is_empty()) {
+                true => output::list(&answer, &["application", "hosts", "ports", "accounts"], |it| {
+                    output::cells![it.segment, it.hosts, it.ports, it.accounts]
+                })?,
+                false => output::list(&answer, &["application", "hosts", "ports"], |it| {
+                    output::cells![it.segment, it.hosts, it.ports]
+                })?,
+            }
         }
     }
     Ok(ExitCode::SUCCESS)

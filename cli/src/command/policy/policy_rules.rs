@@ -38,6 +38,8 @@ pub struct Create {
     #[arg(long, value_name = "DATE", value_parser = end_date::parse)]
     expires: Option<u64>,
     #[command(flatten)]
+    accounts: Accounts,
+    #[command(flatten)]
     change: object::Change,
 }
 
@@ -60,19 +62,43 @@ pub struct Allow {
     #[arg(long)]
     name: Option<String>,
     #[command(flatten)]
+    accounts: Accounts,
+    #[command(flatten)]
     change: object::Change,
 }
 
+// A doc comment would become the help text of commands that have no other.
+#[derive(Debug, clap::Args)]
+pub struct Accounts {
+    /// An account on an application with a credential: a login name, a database role, or a group for Kubernetes; may be repeated
+    #[arg(long, alias = "accounts", value_delimiter = ',')]
+    account: Vec<String>,
+    /// With `--account`: allow SSH to forward ports, agents and X11
+    #[arg(long, requires = "account")]
+    forwarding: bool,
+}
+
+impl Accounts {
+    /// A rule that has nothing else.
+    pub fn rule(&self) -> Rule {
+        Rule { accounts: self.account.clone(), forwarding: self.forwarding, ..Rule::default() }
+    }
+}
+
 pub(crate) async fn allow(args: Allow, global: &Global) -> anyhow::Result<ExitCode> {
-    let Allow { app, groups, group, user, name, change } = args;
+    let Allow { app, groups, group, user, name, accounts, change } = args;
     let allow = [groups, group].concat();
     let apps = object::list(&crate::command::client(global)?, Kind::Segment).await?.objects;
     let first = allow.iter().chain(&user).next().map_or("", |name| name.split('@').next().unwrap_or(name));
+    let first = [first].into_iter().chain(accounts.account.first().map(String::as_str)).collect::<Vec<_>>().join("-");
     let suffix = first.replace(|c: char| !c.is_ascii_alphanumeric(), "-");
     let name = name.unwrap_or(format!("{}-{suffix}", target::find(&apps, &app)?.name));
     let (deny, deny_user, directory) = (Vec::new(), Vec::new(), Vec::new());
-    create(Create { name, app: vec![app], allow, user, deny, deny_user, directory, expires: None, change }, global)
-        .await
+    create(
+        Create { name, app: vec![app], allow, user, deny, deny_user, directory, expires: None, accounts, change },
+        global,
+    )
+    .await
 }
 
 pub(crate) async fn create(args: Create, global: &Global) -> anyhow::Result<ExitCode> {
@@ -89,7 +115,14 @@ pub(crate) async fn create(args: Create, global: &Global) -> anyhow::Result<Exit
         }
     }
     let segments = args.app.iter().map(|app| anyhow::Ok(target::find(&apps, app)?.name.clone()));
-    let rule = Rule { segments: segments.collect::<Result<_, _>>()?, ..Rule::default() };
+    let rule = Rule { segments: segments.collect::<Result<_, _>>()?, ..args.accounts.rule() };
+    for app in args.app.iter().filter_map(|app| target::find(&apps, app).ok()).filter(|_| rule.has_accounts()) {
+        let name = &app.name;
+        anyhow::ensure!(
+            app.credential != 0,
+            "application `{name}` has no accounts: run `selvedge app set {name} --credential KIND`"
+        );
+    }
     let mut policy =
         Policy { name: args.name, expires: args.expires.map_or_else(String::new, end_date::text), ..Policy::default() };
     if args.allow.is_empty() && args.user.is_empty() && args.directory.is_empty() {
@@ -138,11 +171,12 @@ fn row(policy: &Policy) -> Vec<String> {
     let or = |names: Vec<String>, all: &str| if names.is_empty() { all.to_owned() } else { output::some_of(&names) };
     let directories = Vec::from_iter(rule.directories.iter().map(|name| format!("{name}/*")));
     let who = [&rule.groups[..], &directories, &rule.users, &rule.workloads, &rule.software].concat();
+    let accounts = if rule.has_accounts() { format!(" as {}", output::some_of(&rule.accounts)) } else { String::new() };
     output::cells![
         policy.name,
         format!("{effect}{simulated}{until}"),
         or(who, if rule.anonymous { "(anonymous)" } else { "(everyone)" }),
-        or([&rule.segments[..], &rule.segment_groups, &rule.to].concat(), "(all)"),
+        or([&rule.segments[..], &rule.segment_groups, &rule.to].concat(), "(all)") + &accounts,
         rule.when.is_some() || rule.unless.is_some()
     ]
 }

@@ -133,6 +133,7 @@ events! {
         internet: bool => "Its destinations are on the internet.",
         exit: bool => "It is an exit.",
         hide_destinations: bool => "Allowed sessions are recorded without their destination.",
+        credential: spec::ServerKind = r.credential() => "The kind of server for which brokers sign credentials.",
         ports: Vec<EventPortRange> = list::<_, EventPortRange>(&r.ports) => "Its ports.",
         inclusive: bool => "Less specific applications match too.",
         connector_groups: Vec<Id> => "The connector groups that serve it.",
@@ -425,6 +426,12 @@ events! {
         authority: String => "Directory URL of the CA that issued it.",
         broker: String = r.broker.to_string() => "Node ID of the broker that ordered last.",
         error: String => "Why the last order failed, if it did.",
+    }
+    /// A key that signs users in to servers was created, or began or ceased to sign.
+    "server_key.put" ServerKeyPut(r: rows::ServerKey) {
+        id: SetId, name: String,
+        kind: spec::ServerKind = r.kind() => "The kind of server.",
+        signs: bool => "New credentials are signed with it.",
     }
     /// A key that seals secrets was created or shared.
     "secret_key.put" SecretKeyPut(r: rows::SecretKey) {

@@ -16,6 +16,7 @@ mod rescue_tests;
 mod restored_tests;
 pub(super) mod rewind;
 pub(super) mod secret;
+pub(super) mod server_key;
 pub(super) mod theft;
 pub(super) mod upgrade;
 pub(super) mod web_certificate;

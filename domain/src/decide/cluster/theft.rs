@@ -61,6 +61,7 @@ fn replace_keys(draft: &mut Draft, rotation: &EmergencyRotation) -> Result<(), R
     }
     ca::replace(draft, rotation.expect_revision, &rotation.successor, &rotation.document)?;
     crate::decide::machines::phone::discard_all_keys(draft);
+    super::server_key::drop_all(draft);
     secret::replace_all(draft, &rotation.secret_keys)?;
     super::web_certificate::cancel_orders(draft);
     let cluster = draft.state.cluster().unwrap_or_default();

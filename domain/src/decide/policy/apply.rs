@@ -385,6 +385,9 @@ fn segment_row(draft: &Draft, segment: &spec::Segment) -> Result<rows::Segment, 
     if segment.exit && segment.connector_groups.len() != 1 {
         return Err(wrong("an exit needs exactly one connector group: create one exit for each".to_owned()));
     }
+    if segment.credential != 0 && (segment.internet || segment.tcp.is_empty()) {
+        return Err(wrong("`credential` requires a private application with a TCP port".to_owned()));
+    }
     if segment.hide_destinations && !segment.exit {
         return Err(wrong("`hide_destinations` requires `exit: true`".to_owned()));
     }
@@ -462,6 +465,7 @@ fn segment_row(draft: &Draft, segment: &spec::Segment) -> Result<rows::Segment, 
         internet: segment.internet,
         exit: segment.exit,
         hide_destinations: segment.hide_destinations,
+        credential: segment.credential,
         hold_s: segment.hold_s,
         offline_ms: crate::offline::parse_setting(segment).map_err(wrong)?,
         regions: segment.regions.clone(),

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use super::peers::Question;
 use super::{Cause, Certainty, Direction, Effect, Target, at_each_date};
+use crate::policy::accounts::{self, Account};
 use crate::policy::entitlement::{can_vary, claims_vary_for_workloads, settled};
 use crate::policy::evaluate::{Subject, judged};
 use crate::policy::index::{Loaded, Scope, bound, reads_name};
@@ -35,6 +36,10 @@ struct Access {
     groups: BTreeSet<Id>,
     connector_groups: BTreeSet<Id>,
     open_paths: BTreeSet<String>,
+    /// The account in question.
+    account: Option<Account>,
+    /// Those that its permits list.
+    accounts: BTreeSet<Account>,
 }
 
 pub(super) fn compare(question: &Question<'_>, principal: Principal, settled: &mut Settled) -> Vec<Effect> {
@@ -45,11 +50,19 @@ pub(super) fn compare(question: &Question<'_>, principal: Principal, settled: &m
         question.policies.values().filter(|it| it.row.expires_ms != 0 && !it.principals().iter().all(is_another));
     let end_dates = of_user.chain(dated.map(|it| it.row.expires_ms));
     at_each_date(question.now_ms, end_dates, |at_ms| {
-        let both = [0, 1].map(|at| access(question, at, principal, at_ms, settled));
-        let effect = |(direction, lacking, having): (_, usize, usize)| {
-            excess(question, direction, &both[having], &both[lacking])
+        let mut effects = Vec::new();
+        let mut accounts = BTreeSet::new();
+        let mut compare = |account: Option<Account>, accounts: &mut BTreeSet<Account>| {
+            let context = Context { now_ms: at_ms, account, ..Context::default() };
+            let both = [0, 1].map(|at| access(question, at, principal, context.clone(), settled));
+            accounts.extend(both.iter().flat_map(|it| it.accounts.iter().cloned()));
+            for (direction, lacking, having) in Direction::SIDES {
+                effects.extend(excess(question, direction, &both[having], &both[lacking]));
+            }
         };
-        Direction::SIDES.into_iter().filter_map(effect).collect()
+        compare(None, &mut accounts);
+        accounts.into_iter().for_each(|account| compare(Some(account), &mut BTreeSet::new()));
+        effects
     })
 }
 
@@ -89,14 +102,17 @@ fn excess(question: &Question<'_>, direction: Direction, one: &Access, other: &A
         cause.groups = groups.filter(|it| question.has_group(it.number)).map(|it| it.display_name).collect();
     }
     let name = application.name.clone();
-    let target = if application.internet { Target::Egress(name) } else { Target::Application(name) };
+    let target = match &one.account {
+        Some(account) => Target::Account(name, account.clone()),
+        None if application.internet => Target::Egress(name),
+        None => Target::Application(name),
+    };
     Some(Effect { direction, target, certainty, from_ms: None, cause })
 }
 
-fn access(question: &Question<'_>, at: usize, principal: Principal, now_ms: u64, cache: &mut Settled) -> Access {
+fn access(question: &Question<'_>, at: usize, principal: Principal, context: Context, cache: &mut Settled) -> Access {
     let side = question.sides[at];
     let (state, segments) = (side.state, &side.segments);
-    let context = Context { now_ms, ..Context::default() };
     let Ok(subject) = Subject::standing(state, principal, &context) else { return Access::default() };
     let subject = subject.with_tags(state, &context, Some(&question.attributes));
     let mut open_paths = BTreeSet::new();
@@ -141,11 +157,17 @@ fn access(question: &Question<'_>, at: usize, principal: Principal, now_ms: u64,
         }
     }
     let reached = best.matched.iter().filter(|it| Some(it.segment) == best.segment);
+    let account = request.context.account.clone();
+    let kind = best.segment.and_then(|id| accounts::server_kind(state, id));
+    let accounts = kind.map(|kind| accounts::listed(kind, candidates.iter().map(|it| &***it))).unwrap_or_default();
+    let has_account = account.as_ref().is_none_or(|account| accounts.contains(account));
     Access {
         is_admitted: true,
-        permits: if best.allowed { remaining(&best) } else { Conditions::new() },
+        account,
+        accounts,
+        permits: if best.allowed && has_account { remaining(&best) } else { Conditions::new() },
         denies,
-        is_unconditional: worst.allowed,
+        is_unconditional: worst.allowed && has_account,
         groups: subject.groups.iter().copied().collect(),
         connector_groups: reached.flat_map(|it| &it.connector_groups).copied().collect(),
         open_paths,

@@ -101,7 +101,15 @@ impl Concerned {
     fn add_policies(&mut self, sides: Sides<'_>) {
         let meaning = |it: &Policy| {
             let references = Vec::from_iter(it.references.iter().map(|it| (it.id, it.namesakes.clone())));
-            (it.template.clone(), references, it.mode, it.expires_ms, it.expired, it.scope)
+            (
+                it.template.clone(),
+                it.allow.as_ref().is_some_and(|rule| rule.forwarding),
+                references,
+                it.mode,
+                it.expires_ms,
+                it.expired,
+                it.scope,
+            )
         };
         let mut ids = differing(sides, meaning);
         let [before, after] = sides.map(|it| it.state);
@@ -153,6 +161,7 @@ impl Concerned {
                 connector_groups,
                 confined_to,
                 [it.inclusive, it.internet, it.exit, it.disabled],
+                it.credential,
             )
         };
         for id in differing(sides, meaning) {

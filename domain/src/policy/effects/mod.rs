@@ -83,6 +83,8 @@ pub enum Target {
     Application(String),
     /// An application on the internet: the action `egress`.
     Egress(String),
+    /// An account on an application: the action `assume`.
+    Account(String, super::Account),
     /// The connections between programs that a policy is about: the action `talk`.
     Talk(String),
 }

@@ -67,6 +67,7 @@ impl Link {
             own_authority,
             resumes: hello.features.iter().any(|it| it == selvedge_proto::feature::RESUME),
             keeps_direct: hello.features.iter().any(|it| it == selvedge_proto::feature::KEEPS_DIRECT),
+            knows_credentials: hello.features.iter().any(|it| it == selvedge_proto::feature::CREDENTIALS),
             way,
             is_replaced: AtomicBool::new(false),
             started_ms: clock::boot_ms().checked_signed_diff(hello.uptime_ms).unwrap_or(i64::MIN),

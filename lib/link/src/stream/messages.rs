@@ -51,6 +51,8 @@ pub enum Answer {
     Busy,
     /// DNS records of a private name.
     Records(QueryAnswer),
+    /// A credential for a server, or why there is none.
+    Credential(selvedge_proto::control::CredentialAnswer),
     /// How a workload may reach the internet.
     Egress(Way),
     /// Whether a question about a public name may be passed on.

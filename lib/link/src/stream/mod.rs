@@ -62,6 +62,8 @@ pub struct Link {
     pub resumes: bool,
     /// Direct sessions outlive a stream that is replaced.
     pub keeps_direct: bool,
+    /// It answers requests for credentials.
+    pub knows_credentials: bool,
     /// How the stream leaves this network, in words; empty if directly.
     pub way: String,
     /// This end has closed the stream only to open it again.

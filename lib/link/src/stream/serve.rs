@@ -178,6 +178,7 @@ impl Link {
             }
             Message::QueryAnswer(answer) if answer.busy => self.answer(answer.request, Answer::Busy),
             Message::ForwardAnswer(answer) if answer.busy => self.answer(answer.request, Answer::Busy),
+            Message::CredentialAnswer(answer) => self.answer(answer.request, Answer::Credential(answer)),
             Message::ForwardAnswer(answer) => self.answer(answer.request, Answer::Permitted(answer.permitted)),
             Message::EgressAnswer(answer) => {
                 let way = answer.way.ok_or(Error::Protocol("an `EgressAnswer` without a route"))?;

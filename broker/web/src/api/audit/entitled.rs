@@ -114,10 +114,11 @@ fn row(
         logins.push(policy::Context::default());
     }
     let found = entitlements.of(principal, &logins)?;
-    let PrincipalView { id, name, directory } = crate::api::policy::reach::view(state, principal);
+    let PrincipalView { id, name, directory, .. } = crate::api::policy::reach::view(state, principal);
     Some(Entitled {
         last_used_ms: last_used_ms(&id),
         conditional: found.is_conditional,
+        accounts: policy::Accounts::describe(&entitlements.accounts(principal, &logins)),
         expires_ms: entitlements.end_ms(principal, &logins, &found),
         period: None,
         policies: found.permits.into_iter().collect(),

@@ -55,6 +55,7 @@ fn row(period: Period) -> Entitled {
         conditional: entitlement.is_conditional,
         policies: entitlement.permits.into_iter().collect(),
         limited_by: entitlement.denies.into_iter().collect(),
+        accounts: Vec::new(),
         last_used_ms: None,
         expires_ms: None,
         period: Some(AccessPeriod { from_ms, until_ms, granted_by: granted.map(change), ended_by: ended.map(change) }),

@@ -6,4 +6,5 @@ pub(super) mod ca;
 pub(super) mod certificate;
 pub mod health;
 pub(super) mod secret_keys;
+pub(crate) mod server_keys;
 pub(super) mod votes;

@@ -116,7 +116,10 @@ pub(super) fn lacks_approval(
 ) -> Option<Id> {
     let matched = context.decider.indexes(state).segments.matched(endpoint).into_iter().next()?;
     let allows = |one: &Circumstances| context.decider.decide(state, Principal::User(user), endpoint, one).allowed;
-    each.iter().any(|one| !allows(one) && allows(&one.with_approval(matched.segment))).then_some(matched.segment)
+    let approved = Vec::from_iter(each.iter().map(|one| one.with_approval(matched.segment)));
+    let accounts = |each| crate::api::policy::reach::granted(context, state, Principal::User(user), endpoint, each);
+    let adds_access = each.iter().zip(&approved).any(|(one, approved)| !allows(one) && allows(approved));
+    (adds_access || !accounts(&approved).is_subset(&accounts(each))).then_some(matched.segment)
 }
 
 /// Approves or denies an access request, or revokes an approval.

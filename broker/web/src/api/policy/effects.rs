@@ -71,7 +71,7 @@ fn describe(
     let having = |direction| if direction == Direction::Gain { after } else { before };
     if let Some(scope) = scope {
         effects.retain(|effect, _| match &effect.target {
-            Target::Application(name) => {
+            Target::Application(name) | Target::Account(name, _) => {
                 scope.manages(having(effect.direction), &Key { kind: Kind::Segment, name: name.clone() })
             }
             _ => false,
@@ -95,6 +95,7 @@ fn describe(
             Target::Delegation(name) => ("delegation", name),
             Target::Application(name) => ("application", name),
             Target::Egress(name) => ("egress", name),
+            Target::Account(name, account) => ("account", format!("{account} on {name}")),
             Target::Talk(name) => ("talk", name),
         };
         AccessChange {

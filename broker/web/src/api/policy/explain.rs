@@ -168,6 +168,10 @@ pub(crate) async fn explain(
     }
     explanation.change.take_if(|_| state.past_ms().is_some());
     let mut steps = of_verdict(&explanation);
+    let accounts = super::reach::accounts(&context, &state, principal, &endpoint, std::slice::from_ref(&circumstances));
+    if let Some(step) = steps.last_mut().filter(|_| !accounts.is_empty()) {
+        step.text += &format!("; accounts: {}", accounts.join(", "));
+    }
     if !policy_only {
         steps.extend(path_steps(&context, &caller, &state, &explanation, &endpoint).await?);
     }

@@ -72,16 +72,46 @@ pub(crate) async fn who_can(
                 |it| context.decider.decide(&state, principal, &endpoint, &Circumstances { exit, ..it }).allowed;
             let browser = if is_published { in_each_browser(&context, &state, principal) } else { Vec::new() };
             let program = as_program(&context, &state, principal, &endpoint);
-            if on_each_device(&context, &state, principal)?.into_iter().chain(browser).chain(program).any(reaches) {
+            let devices = on_each_device(&context, &state, principal)?;
+            if devices.iter().cloned().chain(browser).chain(program).any(reaches) {
                 answer.count += 1;
                 if answer.principals.len() < ROWS_MAX {
-                    answer.principals.push(view(&state, principal));
+                    let accounts = accounts(&context, &state, principal, &endpoint, &devices);
+                    answer.principals.push(PrincipalView { accounts, ..view(&state, principal) });
                 }
             }
         }
         Ok(Json(answer))
     });
     task.await.map_err(|error| Problem::internal(&error))?
+}
+
+/// The accounts that a principal has in any of these circumstances.
+pub(crate) fn accounts(
+    context: &Context,
+    state: &Applied,
+    principal: Principal,
+    endpoint: &Endpoint,
+    each: &[Circumstances],
+) -> Vec<String> {
+    policy::Accounts::describe(&granted(context, state, principal, endpoint, each))
+}
+
+pub(crate) fn granted(
+    context: &Context,
+    state: &Applied,
+    principal: Principal,
+    endpoint: &Endpoint,
+    each: &[Circumstances],
+) -> BTreeSet<policy::Account> {
+    let indexes = context.decider.indexes(state);
+    if indexes.segments.matched(endpoint).iter().all(|it| policy::server_kind(state, it.segment).is_none()) {
+        return BTreeSet::new();
+    }
+    let request = |it: &Circumstances| policy::Request { principal, endpoint: endpoint.clone(), context: it.clone() };
+    let all =
+        each.iter().filter_map(|it| policy::Accounts::of(state, &indexes.segments, &indexes.policies, &request(it)));
+    all.flat_map(|it| it.granted).collect()
 }
 
 /// The circumstances of a principal on each device on which they are logged in; if none of them has the client,
@@ -138,15 +168,20 @@ pub(crate) fn view(state: &Applied, principal: Principal) -> PrincipalView {
         Principal::User(id) => {
             let user = state.by_id::<User>(id).unwrap_or_default();
             let directory = user.directory.and_then(|id| state.by_id::<Directory>(id)).map(|row| row.name);
-            PrincipalView { id: format!("user/{id}"), name: user.user_name, directory }
+            PrincipalView { id: format!("user/{id}"), name: user.user_name, directory, accounts: Vec::new() }
         }
         Principal::Anonymous(id) => {
             let name = state.by_id::<WebApplication>(id).map(|row| row.spec.name).unwrap_or_default();
-            PrincipalView { id: principal.to_string(), name: format!("anonymous ({name})"), directory: None }
+            PrincipalView {
+                id: principal.to_string(),
+                name: format!("anonymous ({name})"),
+                directory: None,
+                accounts: Vec::new(),
+            }
         }
         Principal::Workload(id) | Principal::Device(id) => {
             let name = state.by_id::<Workload>(id).map(|row| row.name).unwrap_or_default();
-            PrincipalView { id: format!("workload/{id}"), name, directory: None }
+            PrincipalView { id: format!("workload/{id}"), name, directory: None, accounts: Vec::new() }
         }
     }
 }
@@ -200,6 +235,7 @@ pub(crate) async fn what_can(
         let mut applications = Vec::new();
         for segment in state.rows::<Segment>() {
             let (mut hosts, mut ports) = (BTreeSet::new(), BTreeSet::new());
+            let mut own = Vec::new();
             let exit = segment.connector_groups.first().copied().filter(|_| segment.exit);
             let mut samples = samples(&segment);
             if samples.is_empty() {
@@ -207,13 +243,17 @@ pub(crate) async fn what_can(
             }
             for (written, host) in samples {
                 for range in segment.ports.iter().filter(|range| reaches(&host, range, exit)) {
+                    if let (true, Ok(port)) = (own.is_empty() && segment.credential != 0, range.first.try_into()) {
+                        let endpoint = Endpoint { host: host.clone(), port, transport: range.transport() };
+                        own = accounts(&context, &state, principal, &endpoint, &each);
+                    }
                     hosts.insert(written.clone());
                     ports.insert((range.first, range.last, range.transport));
                 }
             }
             if !hosts.is_empty() {
                 let (hosts, ports) = (hosts.into_iter().collect(), ports.into_iter().map(port_text).collect());
-                applications.push(ReachableView { segment: segment.name, hosts, ports });
+                applications.push(ReachableView { segment: segment.name, hosts, ports, accounts: own });
             }
         }
         applications.sort_by(|a, b| a.segment.cmp(&b.segment));

@@ -39,6 +39,7 @@ pub(crate) fn hide_version_5(object: &mut Object, is_earlier_revision: bool) -> 
         // Without `exit`, the file would describe another application.
         Object::Segment(it) if !is_earlier_revision && !it.exit => {
             (it.check, it.balance, it.weights, it.offline_for, it.notify_owners) = Default::default();
+            it.credential = 0;
         }
         _ if object.needs_version_5() => {
             let name = object.key().name;
@@ -59,7 +60,7 @@ pub(crate) fn keep_version_5(state: &State, object: &mut Object) -> Option<()> {
                 .spec(state);
             (it.check, it.balance, it.weights, it.offline_for) = (old.check, old.balance, old.weights, old.offline_for);
             it.notify_owners = old.notify_owners;
-            (it.exit, it.hide_destinations) = (old.exit, old.hide_destinations);
+            (it.exit, it.hide_destinations, it.credential) = (old.exit, old.hide_destinations, old.credential);
         }
         Object::PortalGroup(it) => it.region = state.find::<PortalGroup>(IndexKey::name(&it.name))?.spec.region,
         Object::Region(it) => it.audit_boundary = state.find::<Region>(IndexKey::name(&it.name))?.audit_boundary,

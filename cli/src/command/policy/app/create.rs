@@ -21,11 +21,14 @@ use selvedge_domain::words::host_and_port;
 
 use crate::api::{Client, Wait};
 use crate::args::Global;
+use crate::command::cluster::server_keys;
 use crate::command::people::{delegation, keys};
+use crate::command::policy::policy_rules::Accounts;
 use crate::command::policy::{apply, object};
 use crate::command::{self, warn};
 use crate::install::JoinToken;
 use crate::output;
+use selvedge_domain::spec::ServerKind;
 
 /// The connector group that is created if there is none.
 pub const DEFAULT_GROUP: &str = "default";
@@ -78,6 +81,11 @@ pub struct Create {
     /// With `--exit`: record allowed sessions without their destinations
     #[arg(long, requires = "exit")]
     hide_destinations: bool,
+    /// Sign users in to it without keys or passwords: `ssh`, `kubernetes` or `postgres`
+    #[arg(long, value_name = "KIND", value_parser = server_keys::kind, conflicts_with_all = ["exit", "internet", "udp"])]
+    credential: Option<ServerKind>,
+    #[command(flatten)]
+    accounts: Accounts,
     #[command(flatten)]
     routing: super::routing::Routing,
     /// Show what would change without changing it
@@ -144,8 +152,10 @@ pub(crate) async fn run(args: Create, global: &Global) -> anyhow::Result<ExitCod
         groups: args.allow.clone(),
         users: args.user.clone(),
         action,
-        ..Rule::default()
+        ..args.accounts.rule()
     };
+    segment.set_credential(args.credential.unwrap_or_default());
+    ensure!(args.credential.is_some() || !allow.has_accounts(), "`--account` needs `--credential`");
     let policy = Policy { name: name.clone(), allow: Some(allow.into()), ..Policy::default() };
     objects.push(Object::Segment(segment));
     // A rule without groups and users would allow everybody.
@@ -189,6 +199,9 @@ pub(crate) async fn run(args: Create, global: &Global) -> anyhow::Result<ExitCod
     if args.exit || args.internet {
         let or_allow = if args.internet { ", or an `allow` list that has these addresses" } else { "" };
         warn(format_args!("note: the group's connectors need `exit = true` in their configuration files{or_allow}"));
+    }
+    if args.credential.is_some() {
+        warn(format_args!("note: `selvedge app server-config {name}` prints what the server needs"));
     }
     if !has_policy {
         warn(format_args!("note: to give access, run `selvedge policy create NAME --app {name} --allow GROUP`"));

@@ -3,6 +3,7 @@
 pub mod create;
 mod delete;
 mod routing;
+mod server_config;
 mod set;
 pub mod target;
 
@@ -36,6 +37,8 @@ pub enum Command {
     /// Change an application's hosts, ports, connector groups or routing; each option replaces its list
     #[command(aliases = ["update", "edit"])]
     Set(set::Set),
+    /// Print what an SSH, Kubernetes or PostgreSQL server needs in order to sign users in without keys or passwords
+    ServerConfig(server_config::ServerConfig),
     /// Rename an application; policies follow, and sessions stay open
     Rename(lifecycle::Rename),
     /// Deny all connections to an application, and end its sessions
@@ -64,6 +67,7 @@ pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<Exi
         Command::Create(args) => return create::run(args, global).await,
         Command::Allow(args) => return policy_rules::allow(args, global).await,
         Command::Set(args) => return set::run(args, global).await,
+        Command::ServerConfig(args) => return server_config::run(args, global).await,
         Command::Rename(args) => return args.run(Kind::Segment, global).await,
         Command::Disable(args) => return args.run(Kind::Segment, true, global).await,
         Command::Enable(args) => return args.run(Kind::Segment, false, global).await,

@@ -36,6 +36,9 @@ pub struct Set {
     /// Connector group that reaches it; may be repeated
     #[arg(long, aliases = ["connector", "connector-group"], group = "what", value_name = "GROUP")]
     connectors: Vec<String>,
+    /// Sign users in to it without keys or passwords: `ssh`, `kubernetes`, `postgres` or `none`
+    #[arg(long, group = "what", value_name = "KIND", value_parser = command::cluster::server_keys::kind)]
+    credential: Option<selvedge_domain::spec::ServerKind>,
     /// Add a public host name under which browsers open it through a portal; it keeps any others
     #[arg(long, group = "what", value_name = "NAME")]
     web: Option<String>,
@@ -54,7 +57,8 @@ pub struct Set {
 pub(crate) async fn run(args: Set, global: &Global) -> anyhow::Result<ExitCode> {
     let client = command::client(global)?;
     let existing = apply::all(&client, &[]).await?;
-    let app = args.changed(&existing.objects)?;
+    let mut app = args.changed(&existing.objects)?;
+    app.set_credential(args.credential.unwrap_or(app.credential()));
     if !output::is_json() {
         replacements(target::find(&existing.objects, &args.name)?, &app).into_iter().for_each(command::warn);
     }

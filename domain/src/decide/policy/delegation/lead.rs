@@ -86,6 +86,8 @@ impl Transaction {
                         Some("leads cannot change `check`, or the hosts and ports that it is sent to")
                     } else if old.is_some_and(|old| redirects(old, new)) {
                         Some("an administrator has published it at a portal, so leads cannot change where that leads")
+                    } else if changes_credential(old, new) {
+                        Some("leads cannot change `credential`, or the hosts, ports and connectors that it covers")
                     } else if changes_offline_access(old, new) {
                         Some("leads cannot change `offline_for`, or the hosts, ports and connectors that it covers")
                     } else {
@@ -165,10 +167,9 @@ pub(crate) fn policy_scope(
         };
         return Ok(then.and_then(|then| then.scope).map(group_now));
     }
-    let is_plain = |rule: &spec::Rule| !rule.anonymous && !rule.is_about_talk() && rule.action() != Action::Egress;
     // A test would let a lead block the changes of administrators.
     let suits_lead =
-        policy.allow.as_deref().or(policy.deny.as_deref()).is_some_and(is_plain) && policy.tests.is_empty();
+        policy.allow.as_deref().or(policy.deny.as_deref()).is_some_and(is_for_leads) && policy.tests.is_empty();
     let Some(scope) = &draft.scope else {
         if policy.delegated_to.is_empty() {
             return Ok(None);
@@ -183,7 +184,7 @@ pub(crate) fn policy_scope(
     };
     if !suits_lead {
         return Err(refused(format!(
-            "policy `{name}`: leads can only write `allow` or `deny`, without `tests`, `anonymous`, `egress` or `talk`"
+            "policy `{name}`: leads can only write `allow` or `deny`, without `tests`, `anonymous`, `accounts`, `egress` or `talk`"
         )));
     }
     scope.delegations.iter().map(|it| it.segment_group).find(|group| is_within(*group)).map(Some).ok_or_else(|| {
@@ -191,6 +192,25 @@ pub(crate) fn policy_scope(
             "policy `{name}` must name one application group that is delegated to you, or applications in it"
         ))
     })
+}
+
+/// Lists what leads may use, so that no new field or action is open to them by accident.
+fn is_for_leads(rule: &spec::Rule) -> bool {
+    let spec::Rule { groups, users, workloads, directories, segments, segment_groups, when, unless, action, .. } =
+        rule.clone();
+    let allowed = spec::Rule {
+        groups,
+        users,
+        workloads,
+        directories,
+        segments,
+        segment_groups,
+        when,
+        unless,
+        action,
+        ..spec::Rule::default()
+    };
+    *rule == allowed && matches!(rule.action(), Action::Unspecified | Action::Connect)
 }
 
 fn is_in(state: &State, place: &PolicyReference, group: Id) -> bool {
@@ -219,6 +239,16 @@ fn changes_check(old: Option<&Segment>, new: &Segment) -> bool {
         Some((it.check.clone()?, Vec::from_iter(it.checked_hosts()), Vec::from_iter(it.checked_ports())))
     };
     old.and_then(request) != request(new)
+}
+
+/// A credential is valid on any server that the application has.
+fn changes_credential(old: Option<&Segment>, new: &Segment) -> bool {
+    let covered = |it: &Segment| {
+        let reach =
+            (it.hosts.clone(), it.networks.clone(), it.ports.clone(), it.connector_groups.clone(), it.inclusive);
+        (it.credential != 0).then_some((it.credential, reach))
+    };
+    old.and_then(covered) != covered(new)
 }
 
 /// Offline access delays revocations.
