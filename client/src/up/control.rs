@@ -32,6 +32,8 @@ use crate::{Error, Plea, Profile, Report, Scope, Status, Step, dns, os, refusals
 
 /// Questions of one user at a time; further ones are turned away.
 const QUESTIONS_PER_USER_MAX: usize = 16;
+/// The same for those who get credentials: each `ssh` asks.
+const QUESTIONS_OF_OPERATOR_MAX: usize = 256;
 /// Time limit for a question and its answer.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -112,7 +114,8 @@ pub(super) async fn serve(host: Arc<Host>, mut listener: Listener) {
             continue;
         };
         match asking.lock().entry(user.clone()).or_default() {
-            count if *count >= QUESTIONS_PER_USER_MAX => continue,
+            count if *count >= QUESTIONS_OF_OPERATOR_MAX => continue,
+            count if *count >= QUESTIONS_PER_USER_MAX && !host.may_act(&user) => continue,
             count => *count += 1,
         }
         let (host, asking) = (host.clone(), asking.clone());
@@ -135,9 +138,13 @@ impl Host {
         Self { account, cluster, shared: ArcSwapOption::empty(), problem: Mutex::default() }
     }
 
+    fn may_act(&self, user: &str) -> bool {
+        machine_socket::own_user().is_ok_and(|own| own == user) || operator::is(self.account.dir(), user)
+    }
+
     async fn answer(&self, user: &str, question: Question) -> Result<Reply, Error> {
         let is_owner = machine_socket::own_user().is_ok_and(|own| own == user);
-        let may_act = is_owner || operator::is(self.account.dir(), user);
+        let may_act = self.may_act(user);
         let refused = |what: &str| {
             let administrator = os::ADMINISTRATOR;
             Err(Error::Machine(format!(

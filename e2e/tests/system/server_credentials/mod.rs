@@ -28,9 +28,10 @@ fn ssh(test: &str, server: &str) {
     provide("rsync", "/mnt/rsync/run");
     world.deployment.says("app create db1 db1.internal:22 --credential ssh --allow ops --account deploy");
     world.deployment.says("app create db2 db2.internal:22 --credential ssh --allow ops --account deploy --forwarding");
-    sh(
-        "mount -t tmpfs -o mode=755 none /var; mkdir -p /run/sshd /var/empty /etc/ssh; ssh-keygen -qt ed25519 -N '' -f /mnt/host",
-    );
+    sh("mkdir -p /run/sshd /etc/ssh; ssh-keygen -qt ed25519 -N '' -f /mnt/host");
+    if server != "sshd" {
+        sh("mount -t tmpfs -o mode=755 none /var; mkdir /var/empty");
+    }
     for (name, address) in ["db1", "db2"].into_iter().zip(SERVERS) {
         sh(&format!("mkdir /mnt/{name}"));
         world.configure(&format!("{name} --from {CONNECTOR}"), &format!("/mnt/{name}"));
@@ -47,9 +48,16 @@ fn ssh(test: &str, server: &str) {
         "mkdir .ssh; printf 'StrictHostKeyChecking no\\nBatchMode yes\\nHost web\\n HostName db1.internal\\n User deploy\\n' >.ssh/config; selvedge client setup ssh",
         "fetch certificates",
     );
-    wait_for("getent hosts db1.internal", "db1.internal");
+    // Health checks have found the servers down until now.
+    wait_for(
+        "selvedge client ping db1.internal:22 && selvedge client ping db2.internal:22 && echo both work",
+        "both work",
+    );
 
-    works("for i in $(seq 50); do ssh deploy@db1.internal id -un & done 2>&1 | grep -c ^deploy", "50");
+    works(
+        "for i in $(seq 50); do ssh deploy@db1.internal id -un & done 2>&1 | sort | uniq -c; tail /mnt/db1/log",
+        " 50 deploy\n",
+    );
     works("echo hello >file; scp file web:a; rsync --rsync-path=/mnt/rsync/run web:a b; cat b", "hello");
     works("ssh web git init -q --bare repository; git clone web:repository", "empty repository");
     assert_eq!(world.issued(), 1);
@@ -72,7 +80,7 @@ fn ssh(test: &str, server: &str) {
     }
     fails(&format!("ssh -W {}:22 web </dev/null", SERVERS[0]), "administratively prohibited");
     works(&format!("sleep 1 | ssh -W {}:22 deploy@db2.internal", SERVERS[0]), "SSH-2.0");
-    let other_user = "HOME=/mnt/shared setpriv --reuid 902 selvedge client credential ssh deploy@db1.internal";
+    let other_user = "HOME=/mnt/shared setpriv --reuid 902 --inh-caps +dac_read_search --ambient-caps +dac_read_search selvedge client credential ssh deploy@db1.internal";
     fails(other_user, "the user who signed in");
 
     // An approval adds an account, and losing any account ends a shell.
@@ -91,9 +99,9 @@ fn ssh(test: &str, server: &str) {
         assert!(!shell.join().expect("no panic").0);
     });
 
-    let old = world.deployment.json(&["cluster", "server-keys"])["server_keys"][0]["name"].take();
+    let old = world.deployment.json(&["cluster", "server-keys", "--json"])["server_keys"][0]["name"].take();
     world.deployment.says("cluster server-keys --add ssh");
-    let new = world.deployment.json(&["cluster", "server-keys"])["server_keys"][1]["name"].take();
+    let new = world.deployment.json(&["cluster", "server-keys", "--json"])["server_keys"][1]["name"].take();
     for step in
         [format!("--switch {}", new.as_str().expect("a name")), format!("--drop {}", old.as_str().expect("a name"))]
     {
@@ -141,7 +149,7 @@ fn postgres_accepts_certificates_with_a_clock_that_is_a_minute_off() {
     assert!(sh("cat /mnt/shared/log").contains("CN=app,OU=db1.internal,O=user:ann@test.example"));
     fails(&format!("{run} psql -h db1.internal -U admin {query}"), "your accounts: app");
     // The server of db1 also listens at the address of db2.
-    fails(&format!("{run} psql -h db2.internal -U app {query}"), "certificate authentication failed");
+    wait_for(&format!("{run} psql -h db2.internal -U app {query}"), "certificate authentication failed");
     let as_app = format!("selvedge run {} --postgres app@db1.internal --", world.as_ann());
     fails(&format!("{as_app} psql -h db1.internal -U admin {query}"), "certificate authentication failed");
     fails(&format!("{as_app} psql -h {} -U app {query}", SERVERS[0]), "no pg_hba.conf entry");
@@ -164,10 +172,14 @@ fn a_kubernetes_api_server_accepts_tokens() {
             "app create {name} {name}.internal:6443 --credential kubernetes --allow ops --account view"
         ));
     }
-    world.deployment.apply_lines(
-        "{kind: Group, name: 'system:masters', users: [ann@test.example]}
-         {kind: Group, name: 'a,\"b', users: [ann@test.example]}",
-    );
+    // Only a directory can name groups like this.
+    let token = world.deployment.directory("corp");
+    let eve = world.deployment.user(&token, "eve@corp.example");
+    for group in ["system:masters", "a,\"b", "ops team"] {
+        world.deployment.group(&token, group, &[&eve]);
+    }
+    world.deployment.client("eve", "eve@corp.example");
+    world.deployment.says("app allow db1 --user eve@corp.example --account view");
     world.configure("db1", "/mnt/shared");
     sh("cd /mnt/shared; openssl genrsa -out accounts.key 2048
         openssl req -x509 -nodes -subj /CN=api -addext subjectAltName=DNS:db1.internal,DNS:db2.internal -keyout api.key -out api.crt");
@@ -182,12 +194,14 @@ fn a_kubernetes_api_server_accepts_tokens() {
     world.start_client();
     works("selvedge client setup kubernetes db1.internal --ca /mnt/shared/api.crt", "selvedge-db1.internal");
     wait_for("kubectl auth whoami", "selvedge:user:ann@test.example");
-    let groups = "[selvedge:account:view selvedge:group:a%2C%22b selvedge:group:ops selvedge:group:system%3Amasters system:authenticated]";
-    works("kubectl auth whoami", groups);
-    fails("kubectl get secrets", "forbidden");
+    works("kubectl auth whoami", "[selvedge:account:view selvedge:group:ops system:authenticated]");
     assert_eq!(world.issued(), 1);
+    let as_eve = format!("selvedge run {} -- kubectl", world.as_ann().replace("/ann ", "/eve "));
+    let groups = "[selvedge:account:view selvedge:group:a%2C%22b selvedge:group:ops%20team selvedge:group:system%3Amasters system:";
+    works(&format!("{as_eve} auth whoami"), groups);
+    fails(&format!("{as_eve} get secrets"), "forbidden");
     // The same server, under the name of another cluster.
-    fails(
+    wait_for(
         "selvedge client setup kubernetes db2.internal --ca /mnt/shared/api.crt; kubectl auth whoami",
         "Unauthorized",
     );

@@ -74,7 +74,7 @@ impl World {
 
     /// Puts the files that `app server-config` prints into a directory, under their own names, before what is there.
     pub fn configure(&self, arguments: &str, dir: &str) {
-        let words = Vec::from_iter(["app", "server-config"].into_iter().chain(arguments.split(' ')));
+        let words = Vec::from_iter(["app", "server-config", "--json"].into_iter().chain(arguments.split(' ')));
         for file in self.deployment.json(&words)["files"].as_array().expect("files") {
             let name = Path::new(file["path"].as_str().expect("a path")).file_name().expect("a name");
             let path = Path::new(dir).join(name);

@@ -17,13 +17,15 @@ use selvedge_broker_context::read::Seen;
 use selvedge_broker_core::server_credentials::{self, KUBERNETES_PATH};
 use selvedge_domain::Id;
 use selvedge_domain::command::Body;
-use selvedge_domain::rows::ServerKey;
+use selvedge_domain::rows::{SecretScope, ServerKey};
 use selvedge_domain::spec::ServerKind;
 use selvedge_domain::state::IndexKey;
 use selvedge_proto::jwks;
 use serde_json::{Value, json};
 
 use crate::{Context, Route};
+
+const ENCRYPTION_KEY_WAIT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// Lists the keys that sign credentials for SSH, Kubernetes and PostgreSQL servers.
 #[utoipa::path(get, operation_id = "list_server_keys", path = "/api/v1/server-keys", tag = "cluster",
@@ -51,6 +53,10 @@ pub(crate) async fn add(
     wanted: Wanted,
     Input(NewServerKey { kind }): Input<NewServerKey>,
 ) -> Result<Response, Problem> {
+    // A new cluster creates its encryption key within a second or two.
+    let mut states = context.cluster.subscribe();
+    let has_key = states.wait_for(|state| state.newest_key(SecretScope::Web as i32).is_some());
+    drop(tokio::time::timeout(ENCRYPTION_KEY_WAIT, has_key).await);
     let state = context.newest().await?;
     let add =
         server_credentials::new_key(&context.secrets, &state, kind, &context.public_url, context.cluster.now_ms());
