@@ -229,7 +229,9 @@ fn access_change(record: &Value) -> String {
         "conditional" => (verb.to_owned(), " under conditions"),
         _ => (verb.to_owned(), ""),
     };
+    let account = format!("the account {} on", text("account"));
     let what = match text("target_kind") {
+        "account" => &account,
         "role" => "the role",
         "delegation" => "the team lead's role for",
         "talk" => "the connections of policy",

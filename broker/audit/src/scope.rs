@@ -60,9 +60,10 @@ impl RecordFilter {
                 self.has_id(&record["segment"]) || (self.was_in_group(&record) && self.is_allotted(&record["host"]))
             }
             "session.denied" => self.was_in_group(&record) && self.is_allotted(&record["host"]),
+            "credential.issued" => self.has_id(&record["segment"]),
             "availability.change" => record["object"] == "application" && self.has_id(&record["object_id"]),
             "access.change" => {
-                matches!(record["target_kind"].as_str(), Some("application" | "delegation"))
+                matches!(record["target_kind"].as_str(), Some("application" | "account" | "delegation"))
                     && self.has_id(&record["target_id"])
             }
             "admin.change" => return self.visible_change(record),

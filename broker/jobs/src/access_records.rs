@@ -111,6 +111,7 @@ fn gap(state: &State, changed_ms: u64) -> AccessChangeRecord {
     AccessChangeRecord {
         direction: Direction::Gain,
         target_kind: "unknown".to_owned(),
+        account: String::new(),
         target: String::new(),
         target_id: None,
         certainty: Certainty::Possible,
@@ -132,6 +133,7 @@ fn record(change: &Transition<'_>, effect: Effect, who: &BTreeSet<Principal>, in
     let Effect { direction, target, certainty, cause, .. } = effect;
     let state = if direction == Direction::Gain { change.after } else { change.before };
     let application = |name: &str| state.find::<Segment>(IndexKey::name(name)).and_then(|it| it.id);
+    let account = if let Target::Account(_, account) = &target { account.to_string() } else { String::new() };
     let (target_kind, target_id, target) = match target {
         Target::Role(name) => ("role", None, name),
         Target::Delegation(name) => {
@@ -139,7 +141,7 @@ fn record(change: &Transition<'_>, effect: Effect, who: &BTreeSet<Principal>, in
         }
         Target::Application(name) => ("application", application(&name), name),
         Target::Egress(name) => ("egress", application(&name), name),
-        Target::Account(name, account) => ("account", application(&name), format!("{account} on {name}")),
+        Target::Account(name, _) => ("account", application(&name), name),
         Target::Talk(name) => ("talk", state.find::<Policy>(IndexKey::name(&name)).and_then(|it| it.id), name),
     };
     let named = |it: &Principal| NamedPrincipal { id: it.to_string(), name: period::name_of(state, *it).0 };
@@ -151,6 +153,7 @@ fn record(change: &Transition<'_>, effect: Effect, who: &BTreeSet<Principal>, in
     AccessChangeRecord {
         direction,
         target_kind: target_kind.to_owned(),
+        account,
         target,
         target_id,
         certainty,

@@ -78,7 +78,8 @@ pub(super) async fn fetch(Credential { kind, target, seat }: Credential) -> anyh
         subject.stop().await;
         Ok(issuance?)
     };
-    let stored = match (target.credential(&holder, request).await, kind) {
+    let fetched = tokio::time::timeout(wait * 3, target.credential(&holder, request)).await;
+    let stored = match (fetched.unwrap_or_else(|_| Err(anyhow::anyhow!("no broker has answered in time"))), kind) {
         (Ok(Some(stored)), _) => stored,
         // `ssh` goes on with the user's own keys. Most hosts are not applications.
         (Ok(None), Kind::Ssh) => return Ok(ExitCode::from(NO)),

@@ -22,6 +22,7 @@ use crate::terminal::context;
 const RENEW_BEFORE_MS: u64 = 100_000;
 /// Targets share this many locks, so that few wait for another's answer.
 const LOCKS: u8 = 64;
+const LOCK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(20);
 /// The name of a file must have room for a host too.
 const ACCOUNT_BYTES_MAX: usize = 64;
 
@@ -162,7 +163,14 @@ impl Target {
 
 async fn lock(path: &Path) -> anyhow::Result<File> {
     let file = File::create(path).with_context(|| format!("cannot create `{}`", path.display()))?;
-    tokio::task::spawn_blocking(move || file.lock().map(|()| file)).await?.context("cannot lock the credentials")
+    // By polling, so that the caller's time limit also ends the wait.
+    loop {
+        match file.try_lock() {
+            Ok(()) => return Ok(file),
+            Err(fs::TryLockError::WouldBlock) => tokio::time::sleep(LOCK_INTERVAL).await,
+            Err(error) => return Err(error).context("cannot lock the credentials"),
+        }
+    }
 }
 
 #[cfg(test)]

@@ -19,14 +19,15 @@ pub(crate) fn ssh_block(program: &[String], options: &[String]) -> anyhow::Resul
     if let Some(odd) = program.iter().chain(options).chain([&dir]).find(|it| it.contains(['\'', '"', '\n', '$'])) {
         bail!("`{odd}` cannot be written into the configuration of ssh, because it has a quote, `$` or a line break");
     }
-    let quote = if cfg!(windows) { "\\\"" } else { "'" };
-    let quoted = |words: &[String]| {
-        String::from_iter(words.iter().map(|it| format!("{quote}{}{quote} ", it.replace('%', "%%"))))
-    };
+    ensure!(
+        crate::os::HAS_POSIX_SHELL,
+        "`setup ssh` does not support this system, whose shell cannot quote every host name"
+    );
+    let quoted = |words: &[String]| String::from_iter(words.iter().map(|it| format!("'{}' ", it.replace('%', "%%"))));
     let (program, options, dir) = (quoted(program), quoted(options), dir.replace('%', "%%"));
     // The patterns keep a name from a hostile repository from ending the quotes.
     Ok(format!(
-        "{BEGIN}Match host \"*,!*'*\" user \"*,!*'*\" exec \"{program}{options}ssh -- {quote}%r@%h:%p{quote}\"\n  \
+        "{BEGIN}Match host \"*,!*'*\" user \"*,!*'*\" exec \"{program}{options}ssh -- '%r@%h:%p'\"\n  \
          IdentityFile \"{dir}/%r@%h_%p\"\n  IdentitiesOnly yes\n{END}"
     ))
 }
@@ -41,8 +42,16 @@ pub(crate) fn write_ssh_config(path: &Path, block: &str) -> anyhow::Result<()> {
         read => read,
     };
     let old = old.with_context(|| format!("cannot read `{}`", path.display()))?;
-    // In place: it may be a link into a repository of dotfiles.
-    fs::write(path, with_block(&old, block)?).with_context(|| format!("cannot write `{}`", path.display()))
+    ensure!(
+        !old.starts_with('\u{feff}'),
+        "`{}` begins with a byte order mark, which ssh cannot read: remove it",
+        path.display()
+    );
+    let new = with_block(&old, block)?;
+    // It may be a link into a repository of dotfiles.
+    fs::canonicalize(path)
+        .and_then(|real| selvedge_proto::private_file::replace(&real, new.as_bytes()))
+        .with_context(|| format!("cannot write `{}`", path.display()))
 }
 
 /// Adds a cluster, a user and a context with the same name, and selects that context.

@@ -68,3 +68,6 @@ pub(crate) use system::{
     Programs, RESOLVER_SETTINGS, facts, has_display, has_service, host_name, is_same_user, managed_setting, open_url,
     parent_program, raise_open_files, settings_dir,
 };
+
+/// `ssh` runs the commands of its configuration with a POSIX shell.
+pub(crate) const HAS_POSIX_SHELL: bool = cfg!(unix);

@@ -42,6 +42,8 @@ pub struct Accounts {
     pub verdict: Verdict,
     /// May be empty.
     pub granted: BTreeSet<Account>,
+    /// Those that a rule for the principal lists, but that a condition, a deny or an end date withholds.
+    pub withheld: BTreeSet<Account>,
     /// Names of the policies that grant them.
     pub policies: BTreeSet<String>,
 }
@@ -69,7 +71,7 @@ impl Accounts {
         let subject = Subject::standing(state, request.principal, &request.context).ok()?;
         let listed = listed(kind, subject.candidates(policies, &verdict).into_iter().map(AsRef::as_ref));
         let (mut granted, mut names) = (BTreeSet::new(), BTreeSet::new());
-        for account in listed {
+        for account in listed.iter().cloned() {
             let context = Context { account: Some(account.clone()), ..request.context.clone() };
             let own = decide(state, segments, policies, &Request { context, ..request.clone() });
             verdict.good_until_ms = verdict.good_until_ms.min(own.good_until_ms);
@@ -78,7 +80,7 @@ impl Accounts {
                 names.extend(own.deciding.into_iter().map(|policy| policy.name));
             }
         }
-        Some(Self { kind, verdict, granted, policies: names })
+        Some(Self { kind, verdict, withheld: &listed - &granted, granted, policies: names })
     }
 
     /// The accounts in words, each once.

@@ -30,7 +30,7 @@ mod tests {
         let (_, warnings) = Schema::from_cedarschema_str(SCHEMA).unwrap();
         let warnings: Vec<String> = warnings.map(|w| w.to_string()).collect();
         assert!(warnings.is_empty(), "{warnings:?}");
-        assert_eq!(VALIDATOR.schema().actions().count(), 2);
+        assert_eq!(VALIDATOR.schema().actions().count(), 3);
         assert_eq!(TALK_VALIDATOR.schema().actions().count(), 1);
     }
 }

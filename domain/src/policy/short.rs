@@ -88,6 +88,9 @@ fn account_condition(rule: &Rule, allows: bool) -> Result<Option<String>, String
     if rule.anonymous || rule.action() != Action::Unspecified {
         return Err("`accounts` cannot be combined with `action` or `anonymous`".into());
     }
+    if rule.when.iter().chain(&rule.unless).any(|it| !it.program.is_empty()) {
+        return Err("`accounts` cannot be combined with `program`: any program can use a credential".into());
+    }
     if rule.accounts.len() > ACCOUNTS_MAX {
         return Err(format!("a rule can have at most {ACCOUNTS_MAX} accounts"));
     }

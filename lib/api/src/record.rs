@@ -682,10 +682,13 @@ impl AccessRequested {
 pub struct AccessChangeRecord {
     /// Whether access was gained or lost.
     pub direction: Direction,
-    /// `application`, `egress`, `talk`, `role` or `delegation`.
+    /// `application`, `egress`, `account`, `talk`, `role` or `delegation`.
     pub target_kind: String,
     /// The target's name at the time.
     pub target: String,
+    /// For `account`: the account on the application.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub account: String,
     /// The target's ID; a role has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_id: Option<Id>,

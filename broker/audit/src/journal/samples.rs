@@ -233,6 +233,7 @@ pub fn samples(now_ms: u64) -> Vec<Record> {
         Record::AccessChange(AccessChangeRecord {
             direction: Direction::Gain,
             target_kind: text("application"),
+            account: text("test"),
             target: text("test"),
             target_id: Some(Id::new(0, 3)),
             certainty: Certainty::Always,

@@ -103,7 +103,7 @@ impl Edge {
     }
 
     fn enforce_touched(self: &Arc<Self>, state: &Arc<State>, touched: &Touched, ends: bool) -> Confirmation {
-        self.recent_states.push(state, touched, self.ground.now_ms());
+        self.recent_states.push(state, &self.decider, touched, self.ground.now_ms());
         if ends {
             // An end may have attached in a later state than the one that is being enforced.
             self.check_ends(&self.ground.state(), touched);

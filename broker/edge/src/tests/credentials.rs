@@ -17,6 +17,7 @@ use selvedge_proto::tls;
 use super::changes::set_time;
 use super::fixture::*;
 use crate::Ground as _;
+use crate::registry::sessions::{Resolved, Session};
 
 const LIFE: Duration = Duration::from_millis(selvedge_domain::policy::CREDENTIAL_LIFE_MS);
 
@@ -91,6 +92,29 @@ async fn a_credential_is_recorded_writes_nothing_and_ends_with_what_it_is_based_
     assert!((98_000..=100_000).contains(&client.credential("crm.internal", "root").await.life_ms));
     broker.ground.lease.store(false, Ordering::SeqCst);
     assert!(client.credential("crm.internal", "root").await.refusal.contains("no quorum"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_from_elsewhere_goes_on_only_if_no_account_is_withheld_and_its_address_is_not_denied() {
+    let broker = with_ssh().await;
+    let _dialed = with_connector(&broker, Manner::echoes()).await;
+    let mut client = broker.attach(&broker.client, 1).await;
+    let _hop = open_echo(&broker, &mut client).await;
+    let live = broker.edge.sessions.all().pop().unwrap();
+    let goes_on = |address: &str| {
+        let adopted = Session::new(1, live.caller.clone(), live.endpoint.clone(), None, live.started_ms, String::new());
+        adopted.carried.store(true, Ordering::SeqCst);
+        *adopted.resolved.lock() = Some(Resolved::Address(address.parse().unwrap()));
+        broker.edge.judge(&adopted, &broker.ground.state()).is_ok()
+    };
+    broker.put("{kind: Segment, name: net, networks: [10.0.0.0/24], tcp: ['80'], connector_groups: [dc]}").await;
+    broker.put("{kind: Policy, name: no, deny: {segments: [net], accounts: [root]}}").await;
+    assert!(goes_on("10.9.0.1") && !goes_on("10.0.0.1"));
+    for (condition, expected) in [("approved_within: 1h", true), ("network: [192.0.2.0/24]", false)] {
+        let rule = format!("users: [ann@demo.test], accounts: [backup], when: {{{condition}}}");
+        broker.put(&format!("{{kind: Policy, name: more, allow: {{{rule}}}}}")).await;
+        assert_eq!(goes_on("10.9.0.1"), expected, "{condition}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,8 +5,10 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
+use selvedge_broker_core::decision::{Decider, Indexes};
 use selvedge_domain::policy::{self, Accounts, CLOCK_SKEW_MS, CREDENTIAL_LIFE_MS, Context, Request};
 use selvedge_domain::segment::Endpoint;
 use selvedge_domain::spec::ServerKind;
@@ -24,14 +26,16 @@ const STATES_MAX: usize = 1_024;
 #[derive(Default)]
 pub(crate) struct RecentStates(Mutex<Recent>);
 
+type Indexed = (Arc<State>, Arc<Indexes>);
+
 #[derive(Default)]
 struct Recent {
-    newest: Option<Arc<State>>,
+    newest: Option<Indexed>,
     replaced: VecDeque<Replaced>,
 }
 
 struct Replaced {
-    state: Arc<State>,
+    state: Indexed,
     at_ms: u64,
     /// Whose access may differ in the next state.
     touched: Touched,
@@ -44,10 +48,11 @@ pub(crate) fn has_server_keys(state: &State) -> bool {
 
 impl RecentStates {
     /// Takes each state that is enforced.
-    pub(crate) fn push(&self, state: &Arc<State>, touched: &Touched, now_ms: u64) {
+    pub(crate) fn push(&self, state: &Arc<State>, decider: &Decider, touched: &Touched, now_ms: u64) {
+        let newest = has_server_keys(state).then(|| (state.clone(), decider.indexes(state)));
         let mut recent = self.0.lock();
         recent.replaced.retain(|it| now_ms < it.at_ms + CREDENTIAL_LIFE_MS + CLOCK_SKEW_MS);
-        let before = std::mem::replace(&mut recent.newest, has_server_keys(state).then(|| state.clone()));
+        let before = std::mem::replace(&mut recent.newest, newest);
         if let Some(state) = before.filter(|_| !touched.is_nothing()) {
             recent.replaced.push_back(Replaced { state, at_ms: now_ms, touched: touched.clone() });
         }
@@ -63,7 +68,7 @@ impl RecentStates {
     }
 
     /// The states before `position` in which a caller's access may have been different, with their ends, newest first.
-    fn concerning(&self, caller: &Caller, position: Id, now_ms: u64) -> Vec<(Arc<State>, u64)> {
+    fn concerning(&self, caller: &Caller, position: Id, now_ms: u64) -> Vec<(Indexed, u64)> {
         let recent = self.0.lock();
         let presenter = caller.peer.id.to_string();
         let concerns = |it: &&Replaced| {
@@ -73,7 +78,7 @@ impl RecentStates {
         };
         let not_yet_replaced = recent.newest.iter().map(|state| (state.clone(), now_ms));
         let replaced = recent.replaced.iter().rev().filter(concerns).map(|it| (it.state.clone(), it.at_ms));
-        not_yet_replaced.chain(replaced).filter(|(state, _)| state.position() < position).collect()
+        not_yet_replaced.chain(replaced).filter(|((state, _), _)| state.position() < position).collect()
     }
 }
 
@@ -102,55 +107,89 @@ impl Edge {
 
     /// Until when a session may go on as far as accounts are concerned; `None` if it must end.
     pub(super) fn check_accounts(&self, session: &Session, state: &State) -> Option<u64> {
-        if session.accounts.lock().is_none() && !has_server_keys(state) {
+        let is_first = session.accounts.lock().is_none();
+        if is_first && !has_server_keys(state) {
             return Some(u64::MAX);
         }
-        let now_ms = self.ground.now_ms();
-        let (names, good_until_ms) = self.held(session, state);
-        let position = state.position();
-        let is_first = session.accounts.lock().is_none();
-        let ends_ms = if is_first { self.last_credential_ms(session, &names, position, now_ms) } else { u64::MAX };
+        let (now_ms, position, indexes) = (self.ground.now_ms(), state.position(), self.decider.indexes(state));
+        let accounts = self.accounts_of(session, state, &indexes, now_ms);
+        let names = names_of(accounts.as_ref(), state, session, now_ms);
+        let mut ends_ms = u64::MAX;
+        if let Some(accounts) = &accounts {
+            // A credential is issued for a name, but a deny may cover the address that a connector has found for it.
+            if let Some(request) = self.resolved_request(session, state, &indexes) {
+                let there = Accounts::of(state, &indexes.segments, &indexes.policies, &request)?;
+                accounts.granted.is_subset(&there.granted).then_some(())?;
+            }
+            if is_first {
+                let is_continued = session.leg.resumes.is_some() || session.carried.load(Ordering::Acquire);
+                if is_continued && self.may_have_had_more(session, state, accounts) {
+                    return None;
+                }
+                ends_ms = self.last_credential_ms(session, &names, position, is_continued);
+            }
+        }
         let mut guard = session.accounts.lock();
         let held = guard.get_or_insert_with(|| HeldAccounts { names: names.clone(), position, ends_ms });
         if position >= held.position {
-            if !held.names.is_subset(&names) {
-                return None;
-            }
+            held.names.is_subset(&names).then_some(())?;
             (held.names, held.position) = (names, position);
         }
+        let good_until_ms = accounts.map_or(u64::MAX, |it| it.verdict.good_until_ms);
         (now_ms < held.ends_ms).then_some(good_until_ms.min(held.ends_ms))
     }
 
-    /// Everything that a credential could say about a session's caller, and until when that holds.
-    fn held(&self, session: &Session, state: &State) -> (BTreeSet<String>, u64) {
-        let (caller, endpoint) = (&session.caller, &session.endpoint);
-        let matched = self.decider.indexes(state).segments.matched(endpoint);
-        if matched.iter().all(|it| policy::server_kind(state, it.segment).is_none()) {
-            return (BTreeSet::new(), u64::MAX);
-        }
-        let Some(accounts) = self.accounts(state, caller, endpoint, self.question(state, caller)) else {
-            return (BTreeSet::new(), u64::MAX);
+    /// Returns true if a session's caller lacks one of its accounts in another state.
+    pub(super) fn would_lose_account(&self, session: &Session, after: &State, indexes: &Indexes) -> bool {
+        let Some(held) = session.accounts.lock().as_ref().map(|it| it.names.clone()) else { return false };
+        let now_ms = self.ground.now_ms();
+        !held.is_subset(&names_of(self.accounts_of(session, after, indexes, now_ms).as_ref(), after, session, now_ms))
+    }
+
+    fn accounts_of(&self, session: &Session, state: &State, indexes: &Indexes, now_ms: u64) -> Option<Accounts> {
+        let Session { caller, endpoint, .. } = session;
+        indexes.segments.matched(endpoint).iter().find_map(|it| policy::server_kind(state, it.segment))?;
+        let context = Context { now_ms, ..self.question(state, caller) };
+        let request = Request { principal: caller.principal, endpoint: endpoint.clone(), context };
+        Accounts::of(state, &indexes.segments, &indexes.policies, &request)
+    }
+
+    /// Returns true if a session that began elsewhere, or in other circumstances, may have had an account that is withheld now.
+    fn may_have_had_more(&self, session: &Session, state: &State, now: &Accounts) -> bool {
+        let Some(segment) = now.verdict.matched.first().map(|it| it.segment).filter(|_| !now.withheld.is_empty())
+        else {
+            return false;
         };
-        let mut names = BTreeSet::from_iter(accounts.granted.iter().map(ToString::to_string));
-        if accounts.kind == ServerKind::Kubernetes && !names.is_empty() {
-            names.extend(policy::groups_for_servers(state, caller.principal, self.ground.now_ms()));
-        }
-        (names, accounts.verdict.good_until_ms)
+        let context = self.question(state, &session.caller);
+        // The client reports the start.
+        let since_ms = session.started_ms.min(context.now_ms.saturating_sub(CREDENTIAL_LIFE_MS));
+        let was_approved =
+            state.approvals_of(session.caller.principal.id(), since_ms).iter().any(|it| it.segment == segment);
+        let approved = self.accounts(state, &session.caller, &session.endpoint, context.with_approval(segment));
+        was_approved || approved.is_none_or(|it| !it.withheld.is_empty())
     }
 
     /// When the last credential for anything but these accounts expires; `u64::MAX` if none can be valid.
-    fn last_credential_ms(&self, session: &Session, names: &BTreeSet<String>, position: Id, now_ms: u64) -> u64 {
-        let newest = self.ground.state();
-        let matched = self.decider.indexes(&newest).segments.matched(&session.endpoint);
-        // Indexing earlier states would slow down every other session.
-        if matched.iter().all(|it| policy::server_kind(&newest, it.segment).is_none()) {
-            return u64::MAX;
-        }
-        let states = self.recent_states.concerning(&session.caller, position, now_ms);
-        let lost = states.into_iter().find(|(state, _)| !self.held(session, state).0.is_subset(names));
+    fn last_credential_ms(&self, session: &Session, names: &BTreeSet<String>, position: Id, is_continued: bool) -> u64 {
+        let now_ms = self.ground.now_ms();
+        // An end date also ends credentials, but not a session that no broker held at the time.
+        let at_ms = if is_continued { now_ms.saturating_sub(CREDENTIAL_LIFE_MS) } else { now_ms };
+        let had_more = |((state, indexes), _): &(Indexed, u64)| {
+            !names_of(self.accounts_of(session, state, indexes, at_ms).as_ref(), state, session, at_ms).is_subset(names)
+        };
+        let lost = self.recent_states.concerning(&session.caller, position, now_ms).into_iter().find(had_more);
         let Some((_, lost_ms)) = lost else { return u64::MAX };
         // A server whose clock is behind accepts it for longer.
         let ends = [CREDENTIAL_LIFE_MS, CREDENTIAL_LIFE_MS + CLOCK_SKEW_MS].map(|after_ms| lost_ms + after_ms);
         ends.into_iter().find(|end_ms| now_ms < *end_ms).unwrap_or(u64::MAX)
     }
+}
+
+/// Everything that a credential could say about a session's caller.
+fn names_of(accounts: Option<&Accounts>, state: &State, session: &Session, now_ms: u64) -> BTreeSet<String> {
+    let mut names = BTreeSet::from_iter(accounts.iter().flat_map(|it| &it.granted).map(ToString::to_string));
+    if accounts.is_some_and(|it| it.kind == ServerKind::Kubernetes && !it.granted.is_empty()) {
+        names.extend(policy::groups_for_servers(state, session.caller.principal, now_ms));
+    }
+    names
 }

@@ -252,6 +252,7 @@ impl Edge {
             let is_denied = self.decide_resolved(session, after, &decider.indexes(after)).is_some_and(|it| !it.allowed);
             !verdict.allowed
                 || is_denied
+                || self.would_lose_account(session, after, &decider.indexes(after))
                 || !is_in_place
                 || carrier(session, verdict.segment, after, &self.region).is_err()
         };

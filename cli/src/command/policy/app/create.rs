@@ -202,6 +202,9 @@ pub(crate) async fn run(args: Create, global: &Global) -> anyhow::Result<ExitCod
     }
     if args.credential.is_some() {
         warn(format_args!("note: `selvedge app server-config {name}` prints what the server needs"));
+        if !args.accounts.rule().has_accounts() {
+            warn(format_args!("note: nobody has an account yet: run `selvedge app allow {name} GROUP --account NAME`"));
+        }
     }
     if !has_policy {
         warn(format_args!("note: to give access, run `selvedge policy create NAME --app {name} --allow GROUP`"));

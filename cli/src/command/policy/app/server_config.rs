@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use anyhow::{Context as _, bail, ensure};
 use ipnet::IpNet;
 use selvedge_api::server_keys::ServerKeyView;
-use selvedge_domain::name::Host;
+use selvedge_domain::name::{Host, Pattern};
 use selvedge_domain::segment::parse_network;
 use selvedge_domain::spec::{Kind, Segment, ServerKind};
 use serde::Serialize;
@@ -149,6 +149,13 @@ fn chosen_host(app: &Segment, given: Option<Host>) -> anyhow::Result<Host> {
             .map(|it| Host::Address(it.addr())),
         _ => None,
     };
+    let is_own = |host: &Host| match host {
+        Host::Name(name) => app.hosts.iter().any(|it| Pattern::parse(it).is_ok_and(|pattern| pattern.matches(name))),
+        Host::Address(address) => app.networks.iter().filter_map(|it| parse_network(it)).any(|it| it.contains(address)),
+    };
+    if let Some(host) = given.as_ref().filter(|host| !is_own(host)) {
+        bail!("application `{}` does not have the host `{host}`", app.name);
+    }
     given.or(only).context("each server needs its own settings: add `--host` with its name")
 }
 
