@@ -141,8 +141,10 @@ pub(super) fn not_applicable(Target { kind, host, port, .. }: &Target) -> String
 
 /// The identity of the client that [`Subject::find`] would use, without starting one.
 pub(super) async fn holder(seat: &Seat) -> anyhow::Result<Option<String>> {
-    Ok(match State::load(&state_dir(seat.state.clone(), &seat.profile.name)?) {
-        Ok(own) => Some(own.spiffe.to_string()),
+    let dir = std::path::absolute(state_dir(seat.state.clone(), &seat.profile.name)?)?;
+    Ok(match State::load(&dir) {
+        // Jobs that join by a rule share an ID, but not their claims.
+        Ok(own) => Some(format!("{} {}", own.spiffe, dir.display())),
         Err(error) if seat.state.is_some() => return Err(error.into()),
         Err(_) => Running::of(&seat.profile.name).await.map(|running| holder_of(&running)),
     })

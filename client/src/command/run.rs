@@ -81,7 +81,10 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         signal = signals.next() => return Ok(ExitCode::from(run::SIGNALLED + signal)),
         joined = joining::as_workload(&settings, None, &dir, wait) => joined.context("the command was not started")?,
     };
-    let code = with_client(Seat { state: Some(dir.clone()), ..seat }, options, database, &mut signals).await;
+    let seat = Seat { state: Some(dir.clone()), ..seat };
+    let holder = credential::holder(&seat).await;
+    let code = with_client(seat, options, database, &mut signals).await;
+    holder.iter().flatten().for_each(|holder| crate::credential::forget(holder));
     join::leave(&dir).await;
     code
 }

@@ -20,6 +20,8 @@ use crate::terminal::context;
 
 /// A credential is replaced this long before it expires, because the server's clock may be ahead.
 const RENEW_BEFORE_MS: u64 = 100_000;
+/// Of a key, its credential and its [`Issued`]. `ssh` looks for a certificate under that name.
+const ENDINGS: [&str; 3] = ["", "-cert.pub", ".json"];
 /// Targets share this many locks, so that few wait for another's answer.
 const LOCKS: u8 = 64;
 const LOCK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(20);
@@ -115,8 +117,7 @@ impl Target {
         let Some(name) = self.file_name() else { return Ok(None) };
         let dir = self.kind.dir()?;
         dir.parent().into_iter().chain([&*dir]).try_for_each(state::prepare_dir)?;
-        // `ssh` looks for a certificate under this name, next to its key.
-        let [key, path, notes] = ["", "-cert.pub", ".json"].map(|ending| dir.join(format!("{name}{ending}")));
+        let [key, path, notes] = ENDINGS.map(|ending| dir.join(format!("{name}{ending}")));
         let stored = |renew_ms| Stored { key: key.clone(), path: path.clone(), renew_ms };
         let fresh = || {
             let issued: Issued = serde_json::from_slice(&fs::read(&notes).ok()?).ok()?;
@@ -158,6 +159,20 @@ impl Target {
         let is_valid =
             is_plain(account) && account.len() <= ACCOUNT_BYTES_MAX && is_plain(host) && Host::parse(host).is_ok();
         is_valid.then(|| format!("{account}@{host}_{port}"))
+    }
+}
+
+/// Deletes the credentials of an identity that ends. Whatever cannot be deleted expires within minutes.
+pub(crate) fn forget(holder: &str) {
+    let dirs = [Kind::Ssh, Kind::Kubernetes, Kind::Postgres]
+        .into_iter()
+        .filter_map(|kind| fs::read_dir(kind.dir().ok()?).ok());
+    for notes in dirs.flatten().flatten().map(|entry| entry.path()) {
+        let Some(key) = notes.to_str().and_then(|path| path.strip_suffix(".json")) else { continue };
+        let issued = fs::read(&notes).ok().and_then(|bytes| serde_json::from_slice::<Issued>(&bytes).ok());
+        if issued.is_some_and(|issued| issued.holder == holder) {
+            let _ = ENDINGS.map(|ending| fs::remove_file(format!("{key}{ending}")));
+        }
     }
 }
 

@@ -106,6 +106,31 @@ fn answers(stream: &mut TcpStream) -> bool {
 }
 
 #[test]
+fn a_job_gets_credentials_for_servers_by_its_claims() {
+    let joining = Joining::start(1, JOB);
+    let deployment = &joining.shop.deployment;
+    deployment.says("app create prod prod.internal:6443 --credential kubernetes");
+    deployment.says("app server-config prod");
+    deployment.apply_lines(&POLICY.replace("when:", "accounts: [edit], when:"));
+    let job = |branch: &str| {
+        let mut command = joining.command(&["run"]);
+        command.args(["--", text(selvedge_e2e::binary()), "client", "credential", "kubernetes", "prod.internal"]);
+        let token = joining.issuer.token(json!({ "ref": format!("refs/heads/{branch}") }));
+        command.env("SELVEDGE_ID_TOKEN", token).output().unwrap()
+    };
+    let ran = job("main");
+    let credential: Value = serde_json::from_slice(&ran.stdout).unwrap_or_else(|_| panic!("{}", said(&ran)));
+    let payload = credential["status"]["token"].as_str().unwrap().split('.').nth(1).unwrap();
+    let claims: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(payload).unwrap()).unwrap();
+    assert_eq!((&claims["sub"], &claims["groups"]), (&json!("workload:deploy"), &json!(["account:edit"])));
+    let files = std::fs::read_dir(deployment.path("home/credentials/kubernetes")).unwrap();
+    assert!(files.flatten().all(|file| file.path().extension().is_some_and(|it| it == "lock")));
+    // The same workload on the same machine, with other claims.
+    let ran = job("try");
+    assert!(!ran.status.success(), "{}", said(&ran));
+}
+
+#[test]
 fn one_line_gives_a_job_its_application_if_policy_accepts_its_claims_and_leaves_nothing_behind() {
     let mut joining = Joining::start(3, JOB);
     joining.shop.deployment.connector("connector", &["shop.internal"]);

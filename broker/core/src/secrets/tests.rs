@@ -290,6 +290,10 @@ fn check_emergency(proposer_has: fn(&AddSecretKey) -> bool) {
     holders.done(1, Actor::BROKER, Body::ChangeCa(ChangeCa { document: vec![1], step, ..ChangeCa::default() }));
     holders.settle();
     holders.put_token("hunter2");
+    holders.done(1, holders.owner(), Body::RaiseMinVersion(selvedge_domain::command::RaiseMinVersion { version: 5 }));
+    let ssh = selvedge_domain::spec::ServerKind::Ssh;
+    let key = crate::server_credentials::new_key(&holders.brokers[0], &holders.replica.state, ssh, "", 0).unwrap();
+    holders.done(1, holders.owner(), Body::AddServerKey(key));
     let started = |holders: &KeyHolders| {
         Vec::from([1, 2, 3].map(|node| {
             let dir = holders.dir.path().join(format!("b{node}"));
@@ -320,6 +324,7 @@ fn check_emergency(proposer_has: fn(&AddSecretKey) -> bool) {
     };
     let recovery = RecoverFromTheft { stolen: Vec::new(), rotation: Some(Box::new(rotation)) };
     holders.done(1, Actor::BROKER, Body::RecoverFromTheft(recovery));
+    assert_eq!(holders.replica.state.server_keys(ssh).count(), 0);
     holders.brokers = started(&holders);
     holders.settle();
 

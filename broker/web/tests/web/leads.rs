@@ -66,6 +66,23 @@ fn id_of(server: &Server, segment: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_lead_grants_no_account_and_moves_no_application_that_has_a_credential() {
+    let server = delegated().await;
+    let with_ssh = |port: &str| {
+        let mut application = ledger(port);
+        application["Segment"]["credential"] = json!("ssh");
+        json!([application])
+    };
+    put(&server, LEAD, with_ssh("443")).await.expect(403);
+    put(&server, OWNER, with_ssh("443")).await.expect(200);
+    let mut root = allow("root", "ledger");
+    root["Policy"]["allow"]["accounts"] = json!(["root"]);
+    for change in [json!([root]), with_ssh("22"), json!([ledger("443")])] {
+        put(&server, LEAD, change).await.expect(403);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn only_the_listed_routes_are_open_to_a_lead() {
     let server = delegated().await;
     let mut open = Vec::new();
