@@ -178,12 +178,8 @@ async function request(page, browser) {
   await other.getByRole('link', { name: /your account/ }).click();
   await other.getByRole('link', { name: /allowed@/ }).click();
   await other.waitForURL(/requests$/);
-  await other.getByLabel('Application').fill('crm.internal:8080');
-  await other.getByLabel('Reason').fill('no need');
-  await other.getByRole('button', { name: 'Request access' }).click();
-  await check(other, 'request-refused');
-  await open(other, '/requests');
-  await other.getByLabel('Application').fill('ledger.internal:9000');
+  assert.doesNotMatch(await other.getByLabel('Application').innerText(), /crm\.internal/);
+  await other.getByLabel('Application').selectOption('ledger.internal:9000');
   await other.getByLabel('Reason').fill('month-end figures');
   await other.getByRole('button', { name: 'Request access' }).click();
   await other.getByRole('heading', { name: 'Your request for ledger.internal:9000 is pending' }).waitFor();
