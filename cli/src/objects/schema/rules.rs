@@ -143,11 +143,24 @@ pub(super) fn of_definitions() -> Vec<(&'static str, Value)> {
     let is_syslog = json!({ "anyOf": [not(has("protocol")), is("protocol", &["syslog"])] });
     let over_http = ["https", "datadog", "elasticsearch", "otlp"];
     let is_known = json!({ "properties": { "name": region_names(), "latitude": false, "longitude": false } });
+    let is_internet = json!({ "anyOf": [is_set("internet"), is_set("exit")] });
+    let is_not_held = json!({ "required": ["hold_s"], "properties": { "hold_s": { "const": 0 } } });
     let subjects = ["user", "groups", "workload", "software"].map(has);
     vec![
         ("Region", json!({ "anyOf": [{ "required": ["latitude", "longitude"] }, is_known] })),
         ("Segment", json!({ "anyOf": [has("hosts networks"), is_set("exit")] })),
         ("Segment", has("tcp udp")),
+        ("Segment", needs(has("offline_for"), not(json!({ "anyOf": [is_internet, is_not_held] })))),
+        ("Segment", needs(is_set("hide_destinations"), is_set("exit"))),
+        (
+            "Segment",
+            needs(
+                is("credential", &["ssh", "kubernetes", "postgres"]),
+                json!({ "allOf": [has("tcp"), not(is_internet)] }),
+            ),
+        ),
+        ("Rule", needs(is_set("forwarding"), has("accounts"))),
+        ("Rule", needs(has("accounts"), not(json!({ "anyOf": [has("action"), is_set("anonymous"), is_talk] })))),
         ("Segment", json!({ "anyOf": [has("connector_groups"), is_set("internet")] })),
         ("Policy", json!({ "anyOf": [has("cedar"), has_block("allow"), has_block("deny")] })),
         ("Policy", not(json!({ "allOf": [has_block("allow"), has_block("deny")] }))),
