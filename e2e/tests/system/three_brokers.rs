@@ -20,8 +20,15 @@ fn one_rewind_cures_three_brokers_that_started_forty_days_ahead() {
     deployment.kill("connector");
     deployment.env = fake_clock(&tool("faketime"), "+40d").map(|(name, value)| (name.to_owned(), value)).into();
     restart(deployment, &ALL);
+    // Until a new leader has read the other clocks, its entries keep the old time.
+    let ahead_ms = (selvedge_proto::tls::system_time())() + 39 * 86_400_000;
+    let mut number = 0;
     wait("a change under the wrong clock", || {
-        deployment.run(&["key", "create", "--kind", "broker", "--name", "ahead"]).status.success()
+        number += 1;
+        deployment.run(&["key", "create", "--kind", "broker", "--name", &format!("ahead-{number}")]);
+        let listed = deployment.run(&["key", "list", "--json"]).stdout;
+        let listed: serde_json::Value = serde_json::from_slice(&listed).unwrap_or_default();
+        listed["keys"].as_array().into_iter().flatten().any(|key| key["expires_ms"].as_u64() > Some(ahead_ms))
     });
     deployment.env.clear();
     restart(deployment, &ALL);
