@@ -143,9 +143,10 @@ fn postgres_accepts_certificates_with_a_clock_that_is_a_minute_off() {
 
     let (run, query) = (format!("selvedge run {} --", world.as_ann()), "-At -d postgres -c 'select current_user'");
     wait_for(&format!("{run} psql -h db1.internal -U app {query}"), "app\n");
+    let issued = world.issued();
     sh("echo +60 >/mnt/shared/offset");
     assert_eq!(laptop(&format!("{run} psql -h db1.internal -U app {query}")), (true, "app\n".to_owned()));
-    assert_eq!(world.issued(), 1);
+    assert_eq!(world.issued(), issued, "the certificate is reused");
     assert!(sh("cat /mnt/shared/log").contains("CN=app,OU=db1.internal,O=user:ann@test.example"));
     fails(&format!("{run} psql -h db1.internal -U admin {query}"), "your accounts: app");
     // The server of db1 also listens at the address of db2.
