@@ -1,5 +1,13 @@
 //! The client: what a person or a workload runs to reach applications. Its front ends open sessions with
 //! [`selvedge_session`].
+//!
+//! **Invariant:** `client up` makes only changes to the machine that its next start undoes (`up`). An exit's firewall
+//! block outlasts a crash or Ctrl-C on purpose. It ends with `client down`, a start without `--exit`, `leave`,
+//! removal of the package, or a reboot (`up::exit`).
+//! **Invariant:** in the crates of `selvedge-client`, only the `os` folders have code for one operating system.
+//! `tests/systems.rs` checks that.
+//! **Invariant:** only the two programs embed the commit, so that a new commit recompiles no library
+//! (`terminal::version`).
 
 mod account;
 pub mod command;

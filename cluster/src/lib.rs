@@ -4,6 +4,11 @@
 //! limited time, until this broker has applied it.
 //! **Invariant:** only this crate names the consensus library, and none of that library's layouts reaches disk or wire.
 //! **Invariant:** a call between brokers comes from the node that its certificate names, in the same cluster and epoch.
+//! **Invariant:** a command that panics in its trial is not proposed. Nor is one that exceeds the CPU budget, unless
+//! it only takes access away or finalises an upgrade, because those cannot be split (`trial`). Only recovery leaves a
+//! committed command out (`restore::left_out`).
+//! **Invariant:** leases, like votes and heartbeats, share no connection with entries or snapshots (`dial`).
+//! **Invariant:** what a restore cannot replay still counts as evidence of revocations (`restore::replay`).
 //!
 //! This crate does not know what sessions are or what commands mean; `selvedge_domain` does.
 #![warn(missing_docs)]

@@ -1,8 +1,12 @@
 //! The app connector: dials out to its brokers, and connects their sessions to the applications next to it.
 //!
-//! Invariants: it listens only on a health port, if it is given one; it connects only where its own configuration permits, judged by the address that it
-//! connects to; no application byte passes while the lease of the broker that splices the session is expired, except under
-//! an [`offline`] grant.
+//! # Invariants
+//!
+//! - The connector listens only on a health port, if it is given one.
+//! - It connects only where its own configuration permits, judged by the address that it connects to.
+//! - It serves an exit only if its own configuration file enables internet access (`internet`).
+//! - No application byte passes while the lease of the broker that splices the session is expired, except under an
+//!   `offline` grant.
 
 mod app;
 mod config;

@@ -6,6 +6,10 @@
 //! **Invariant:** a request reaches an application only in a session of its own login, token or open path, which a broker can cut at any time.
 //! **Invariant:** what an application receives was written by us, from a request that can be read in only one way.
 //! **Invariant:** nothing about a login is stored here, so any portal of a group can serve any request.
+//! **Invariant:** a connection to an application carries the requests of one caller only (`pool`).
+//! **Invariant:** a portal acts for a phone only while that phone is signed in, and only for the groups and
+//! applications that its portal group offers to phones. Brokers enforce this, but trust the portal about the
+//! WireGuard handshake (`phones`).
 
 mod acme;
 mod acme_store;

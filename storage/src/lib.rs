@@ -2,6 +2,7 @@
 //!
 //! **Invariant:** data reported as durable survives a power loss; damaged data is refused with an error that names it,
 //! never silently repaired.
+//! **Invariant:** only this crate names RocksDB (`engine`).
 //!
 //! Log and state are implemented once, on top of a small [`engine::Engine`]; the engines are RocksDB, segment files and
 //! a fault-injecting in-memory engine. This crate does not know the consensus library, nor the contents of rows, events

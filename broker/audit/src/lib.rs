@@ -2,6 +2,14 @@
 //!
 //! **Invariant:** a session's open record is durable before its first byte is forwarded, and a refusal's record before
 //! the refusal is sent. If the journal cannot take the record, the session is not admitted.
+//! **Invariant:** every change in the cluster's log gets a record: each broker checks that, and writes any that are
+//! missing (`witness`). A broker vouches for a record on its own disk once another broker has a copy, or when 10,000
+//! later records are waiting for theirs.
+//! **Invariant:** copies are kept only until every receiver has their records (`copies`). Without a receiver, a
+//! broker's records are therefore only on its own disk.
+//! **Invariant:** a receiver's cursor advances only when the transport can confirm delivery, so after a crash records
+//! may be delivered twice, but are never lost (`export::delivery`). A rejected record is skipped only once it is
+//! durably listed for resending (`export::rejected`).
 
 pub mod chat;
 pub mod copies;

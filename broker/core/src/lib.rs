@@ -1,4 +1,6 @@
 //! What all parts of a broker build on: certificates, secrets, policy decisions and paths.
+//!
+//! **Invariant:** admission control never sheds the lease, Raft, a revocation or an open session (`overload`).
 
 pub mod address;
 pub mod authorities;

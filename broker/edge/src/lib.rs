@@ -1,14 +1,37 @@
 //! The edge: accepts connections of clients, workloads and connectors, decides sessions, and splices them.
 //!
-//! **Invariants**:
-//! - a connection that presents neither a current knock nor a live ticket is closed without a byte and without
-//!   cryptography;
-//! - nothing is admitted or forwarded without the freshness lease, except by an application's `offline_for`;
-//! - a session enters its indexes before the state that it is decided on is read;
-//! - its open record is durable before its first byte is forwarded, and a refusal's record before the refusal is sent.
-//!
 //! This crate cannot read the data of a session. Each folder uses only those before it in this list: `caller`, `registry`,
 //! `offline`, `verdict`, `session`, `names`, `roles`, `server`, `peers`. All of them share the state in [`Edge`].
+//!
+//! # Invariants
+//!
+//! - A connection that presents neither a current knock nor a live ticket is closed without a byte and without
+//!   cryptography (`server`).
+//! - Nothing is admitted or forwarded without the freshness lease, except by an application's `offline_for`
+//!   (`splice`, `offline`).
+//! - Once a machine shows a member's signed checkpoint of history that the cluster has lost, nobody is admitted until
+//!   the next epoch (`server::checkpoint`).
+//! - A session enters its indexes before the state that it is decided on is read, so a concurrent change cannot miss
+//!   it (`registry::sessions`).
+//! - A session's open record is durable before its first byte is forwarded, and a refusal's record before the refusal
+//!   is sent. Beyond 60 a minute, a caller's refusals share one record (`verdict::denials`).
+//! - A refusal for lack of a lease is not a decision: it does not wait for its record, and has none beyond 60 a
+//!   minute (`session::opens`).
+//! - Only a caller whom an approval would admit learns that approval is required (`verdict::judge`).
+//! - A portal's grant or token is checked at each `Open`. Without either, the caller must come from one of an open
+//!   path's networks (`roles::portals`).
+//! - A spare hop serves only the principal and sign-in that it was made for (`registry::spares`).
+//! - A session whose path has died moves, or ends after its reconnect grace period. One that cannot be resumed is
+//!   reset within 10 s (`session::silence`, `selvedge_proto::liveness`). Known gap: a suspended client leaves the
+//!   application waiting until the idle timeout.
+//! - A silent network only pauses a resumable session. A machine counts as dead if its healthy control stream closes
+//!   unannounced and it stays away for 6 s; behind NAT or a load balancer, another stream must have stayed up. A
+//!   silent gateway or portal whose kernel still acknowledges pings also counts as dead (`session::silence`,
+//!   `session::keeper`).
+//! - A control stream rests only while its sessions can outlast the rest. Neither the termination of a session nor
+//!   the expiry of the lease waits for a rest to end (`pings`, `session::silence`).
+//! - A session whose end is recorded without its connector gets a replicated tombstone, so no broker resumes it
+//!   (`session::closed`).
 
 mod caller;
 mod ground;

@@ -1,6 +1,9 @@
 //! A broker's background work: backups, CA rotation, the web certificate, alerts, mail, rollouts and health.
 //!
 //! The admin API starts and inspects this work, but belongs to `selvedge_broker_web`.
+//!
+//! **Invariant:** which alerts a channel has accepted is replicated, so a new leader continues where the last one
+//! stopped (`alerts`).
 
 pub mod access_records;
 pub mod alerts;

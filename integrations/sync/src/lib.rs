@@ -5,6 +5,8 @@
 //! **Invariant:** only users and groups with an `externalId` are changed. They are matched by that ID, never by name.
 //! **Invariant:** absence counts only in a complete listing, but an account that is listed as disabled is always disabled.
 //! **Invariant:** a user becomes active only after all of their memberships have been written.
+//! **Invariant:** a sync has no credential for the cluster but its directory's SCIM token (`scim`).
+//! **Invariant:** members are added before any are removed, so that a move between groups cuts no session (`plan`).
 #![warn(missing_docs)]
 
 mod apply;

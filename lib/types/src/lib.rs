@@ -1,4 +1,7 @@
 //! The few things that every layer needs: host names, hashes, places, row changes and a backoff. No I/O.
+//!
+//! **Invariant:** a connector or instance is ejected only for failures that a caller cannot cause, and only while a
+//! peer can take its sessions. The users of `outlier` check both. Ejections are soft state.
 #![warn(missing_docs)]
 
 mod backoff;

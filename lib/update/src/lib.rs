@@ -4,6 +4,10 @@
 //! as root and verifies it again. The two communicate only through files, which other versions read too.
 //!
 //! **Invariant:** release keys come from this machine's disk, never from a broker.
+//! **Invariant:** brokers choose when a machine updates, but it installs only a signed release that is newer than its
+//! own (`os::installer`).
+//! **Invariant:** the version is a word of its own in the output of `--version`, because released installers parse it
+//! (`os::installer`).
 
 mod download;
 mod error;
