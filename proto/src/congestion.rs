@@ -13,6 +13,16 @@ use crate::os;
 /// Pause after a failure: while the module is missing, each request of a privileged process waits for `modprobe`.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
+/// On a shorter path, CUBIC sends over 100 Mbit/s even with 1 % loss, and BBR's pacing would only cost CPU.
+const ROUND_TRIP_MIN: Duration = Duration::from_millis(1);
+
+/// Like [`request_bbr`], unless the handshake has shown that the peer is near.
+pub fn request_bbr_unless_near(stream: &TcpStream) {
+    if os::lossless_round_trip(stream).is_none_or(|round_trip| round_trip >= ROUND_TRIP_MIN) {
+        request_bbr(stream);
+    }
+}
+
 /// Requests BBR for what this side sends. It must be connected already, or a route's `congctl` would take precedence.
 pub fn request_bbr(stream: &TcpStream) {
     static FAILED_AT: Mutex<Option<Instant>> = Mutex::new(None);

@@ -90,7 +90,7 @@ impl Incoming {
                 accepted = self.direct.accept() => return accepted,
                 Some((stream, from)) = self.handed.recv() => return Ok((TcpStream::from_std(stream)?, from)),
             };
-            congestion::request_bbr(&stream);
+            congestion::request_bbr_unless_near(&stream);
             if !self.balancers.iter().any(|network| network.contains(&from.ip().to_canonical())) {
                 return Ok((stream, from));
             }

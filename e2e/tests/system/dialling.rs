@@ -8,9 +8,9 @@ use selvedge_e2e::{Deployment, binary, free_ports, text, tool, wait};
 use crate::gateway::web_server;
 
 #[test]
-fn broken_ipv6_delays_only_the_first_connection_and_hops_use_bbr() {
+fn broken_ipv6_delays_only_the_first_connection_and_only_lossy_hops_use_bbr() {
     let nft = tool("nft");
-    if !is_inside("dialling::broken_ipv6_delays_only_the_first_connection_and_hops_use_bbr") {
+    if !is_inside("dialling::broken_ipv6_delays_only_the_first_connection_and_only_lossy_hops_use_bbr") {
         return;
     }
     provide("nft", text(&nft));
@@ -46,8 +46,16 @@ fn broken_ipv6_delays_only_the_first_connection_and_hops_use_bbr() {
     forward("guest");
     assert_eq!(sh("nft list table ip6 broken"), dropped);
 
-    wait("BBR at both ends of every connection to the broker", || {
-        let sockets = sh(&format!("ss -tin state established '( sport = :{port} or dport = :{port} )'"));
-        sockets.contains("bbr") && !sockets.contains("cubic")
+    let near = sh(&format!("ss -tin state established '( sport = :{port} or dport = :{port} )'"));
+    assert!(near.contains("cubic") && !near.contains("bbr"), "{near}");
+    sh(&format!(
+        "nft 'table ip lossy {{ set seen {{ type inet_service; flags dynamic; }}; chain in {{ type filter hook input priority 0;
+             tcp sport {port} tcp flags & syn == syn tcp dport != @seen add @seen {{ tcp dport }} drop; }}; }}'"
+    ));
+    deployment.kill("connector");
+    deployment.spawn("connector", &["connector", "run", "--config", text(&config)]);
+    wait("BBR at both ends of a connection whose handshake has lost a packet", || {
+        let uses_bbr = |end: &str| sh(&format!("ss -tin state established '{end} = :{port}'")).contains("bbr");
+        uses_bbr("sport") && uses_bbr("dport")
     });
 }

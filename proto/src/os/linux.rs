@@ -1,7 +1,7 @@
 //! Linux: clocks, and the probes and congestion control of TCP connections.
 
 use std::io;
-use std::os::fd::{BorrowedFd, RawFd};
+use std::os::fd::{AsRawFd as _, BorrowedFd, RawFd};
 use std::time::Duration;
 
 use rustix::net::sockopt;
@@ -53,6 +53,12 @@ pub fn retransmissions(socket: RawFd) -> Option<u8> {
     (info.tcpi_unacked > 0 || info.tcpi_backoff > 0).then_some(info.tcpi_retransmits)
 }
 
+/// The round-trip time of a TCP connection; `None` if it is not measured yet, or a packet had to be sent again.
+pub fn lossless_round_trip(stream: &tokio::net::TcpStream) -> Option<Duration> {
+    let info = info(stream.as_raw_fd())?;
+    (info.tcpi_rtt > 0 && info.tcpi_total_retrans == 0).then(|| Duration::from_micros(info.tcpi_rtt.into()))
+}
+
 /// Switches a connection to BBR congestion control.
 pub fn use_bbr(stream: &tokio::net::TcpStream) -> io::Result<()> {
     socket2::SockRef::from(stream).set_tcp_congestion(b"bbr")
@@ -99,8 +105,6 @@ fn info(socket: RawFd) -> Option<libc::tcp_info> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::fd::AsRawFd as _;
-
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;

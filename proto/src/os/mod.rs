@@ -25,7 +25,7 @@ pub use files::{
     Exposure, RawSocket, create_private_dir, create_private_file, exposure, open_lock_file, raw_socket, sync_dir,
 };
 pub(crate) use probes::set_mark;
-pub use probes::{congestion_controls, is_unreachable, quiet_for, retransmissions, use_bbr};
+pub use probes::{congestion_controls, is_unreachable, lossless_round_trip, quiet_for, retransmissions, use_bbr};
 
 /// Bytes that differ after each reboot, if the system has them.
 pub(crate) fn boot_id() -> Option<Vec<u8>> {

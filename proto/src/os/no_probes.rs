@@ -9,6 +9,11 @@ pub async fn is_unreachable(_socket: RawSocket) -> bool {
     false
 }
 
+/// The round-trip time of a TCP connection: unknown.
+pub fn lossless_round_trip(_stream: &tokio::net::TcpStream) -> Option<Duration> {
+    None
+}
+
 /// Does nothing: a program cannot choose BBR here.
 pub fn use_bbr(_stream: &tokio::net::TcpStream) -> std::io::Result<()> {
     Ok(())

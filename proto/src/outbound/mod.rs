@@ -103,7 +103,7 @@ impl Way {
                 None => Box::pin(race::connect(address, self.preferred)).await?,
             };
             stream.set_nodelay(true)?;
-            congestion::request_bbr(&stream);
+            congestion::request_bbr_unless_near(&stream);
             let next = stream.peer_addr()?;
             match behind {
                 Some((web, listener)) => Ok((Box::pin(websocket::open(stream, web, listener)).await?, next)),
