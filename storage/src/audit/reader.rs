@@ -3,6 +3,7 @@
 use std::{
     fs::File,
     io,
+    ops::Range,
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
     sync::Arc,
@@ -22,6 +23,8 @@ use crate::Error;
 /// Maximum number of attempts to read from a failing disk, and the delay between them, before the data counts as lost.
 const READS_MAX: u32 = 4;
 const READ_AGAIN_AFTER: Duration = Duration::from_millis(50);
+/// Bytes that are read at a time.
+const READ_AHEAD_BYTES: usize = 64 << 10;
 
 /// A position in a stream.
 pub struct Reader {
@@ -36,6 +39,17 @@ pub struct Reader {
     last_hash: Option<[u8; 32]>,
     /// The last durable record of a stream that is being written.
     durable: Option<watch::Receiver<u64>>,
+    ahead: ReadAhead,
+}
+
+/// Bytes of the open segment that were read ahead.
+#[derive(Default)]
+struct ReadAhead {
+    buffer: Vec<u8>,
+    /// The part of the segment that the buffer starts with.
+    range: Range<u64>,
+    /// The last record that was durable then. After a failed write, the journal replaces later ones.
+    durable_seq: u64,
 }
 
 impl Reader {
@@ -61,7 +75,8 @@ impl Reader {
             (None, Some(first)) => return Err(Error::AuditGone { stream, first: first.first_seq }),
             (None, None) => 1,
         };
-        Ok(Reader { dir, stream, from_seq, next_seq, open: None, offset: 0, last_hash: None, durable })
+        let ahead = ReadAhead::default();
+        Ok(Reader { dir, stream, from_seq, next_seq, open: None, offset: 0, last_hash: None, durable, ahead })
     }
 
     /// Opens a stream at a block of the segment that starts with `segment`.
@@ -83,10 +98,15 @@ impl Reader {
     /// disk I/O.
     pub fn read_next(&mut self) -> Result<Option<Record>, Error> {
         loop {
-            if self.durable.as_ref().is_some_and(|durable| *durable.borrow() < self.next_seq) {
-                return Ok(None);
+            if self.ahead.durable_seq < self.next_seq {
+                self.ahead.discard();
+                self.ahead.durable_seq = self.durable.as_ref().map_or(u64::MAX, |durable| *durable.borrow());
+                if self.ahead.durable_seq < self.next_seq {
+                    return Ok(None);
+                }
             }
-            let Some(record) = self.read()? else { return Ok(None) };
+            // A record that was damaged or incomplete may be readable at the next attempt.
+            let Some(record) = self.read().inspect_err(|_| self.ahead.discard())? else { return Ok(None) };
             if record.seq >= self.from_seq {
                 return Ok(Some(record));
             }
@@ -124,7 +144,7 @@ impl Reader {
         let mut head = [0; FRAME_BYTES];
         loop {
             if let Some((segment, file)) = &self.open {
-                match read_at(file, &mut head, self.offset) {
+                match self.ahead.read(file, &mut head, self.offset) {
                     Ok(()) => break,
                     Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
                         let size = file.metadata().map_err(Error::io("read", &segment.path))?.len();
@@ -143,6 +163,7 @@ impl Reader {
                 Ok(file) => {
                     self.open = Some((segment, file));
                     self.offset = 0;
+                    self.ahead.discard();
                 }
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return self.missing(),
                 Err(error) => return Err(Error::io("open", &segment.path)(error)),
@@ -151,9 +172,11 @@ impl Reader {
         let length = record::length(head).map_err(|why| self.broken(why))?;
         let mut bytes = vec![0; length];
         if let Some((_, file)) = &self.open {
-            read_at(file, &mut bytes, self.offset + FRAME_BYTES as u64).map_err(|error| match error.kind() {
-                io::ErrorKind::UnexpectedEof => self.broken("truncated"),
-                _ => self.broken(&format!("cannot be read: {error}")),
+            self.ahead.read(file, &mut bytes, self.offset + FRAME_BYTES as u64).map_err(|error| {
+                match error.kind() {
+                    io::ErrorKind::UnexpectedEof => self.broken("truncated"),
+                    _ => self.broken(&format!("cannot be read: {error}")),
+                }
             })?;
         }
         let record = record::check(head, &bytes).and_then(|()| Record::parse(bytes)).map_err(|why| self.broken(why))?;
@@ -188,6 +211,26 @@ impl Reader {
             why: why.to_owned(),
         };
         Arc::new(broken).into()
+    }
+}
+
+impl ReadAhead {
+    fn read(&mut self, file: &File, bytes: &mut [u8], offset: u64) -> io::Result<()> {
+        let end = offset + bytes.len() as u64;
+        if offset < self.range.start || end > self.range.end {
+            self.buffer.resize(READ_AHEAD_BYTES, 0);
+            // Ignored: the failure may concern only later records, and the exact read below reports it otherwise.
+            self.range = offset..offset + file.read_at(&mut self.buffer, offset).unwrap_or(0) as u64;
+        }
+        if end > self.range.end {
+            return read_at(file, bytes, offset);
+        }
+        bytes.copy_from_slice(&self.buffer[(offset - self.range.start) as usize..][..bytes.len()]);
+        Ok(())
+    }
+
+    fn discard(&mut self) {
+        self.range = 0..0;
     }
 }
 

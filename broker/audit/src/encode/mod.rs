@@ -49,16 +49,25 @@ pub(super) struct Entry<'a> {
 
 impl<'a> From<&'a Stored> for Entry<'a> {
     fn from(stored: &'a Stored) -> Self {
+        let stream = stored.stream.to_string();
         Self {
-            id: format!("{}/{}", stored.stream, stored.seq),
-            stream: stored.stream.to_string(),
+            id: format!("{stream}/{}", stored.seq),
+            stream,
             seq: stored.seq,
             time_ms: stored.time_ms,
-            prev: hex::encode(stored.prev_hash),
-            hash: hex::encode(stored.hash),
-            body: String::from_utf8_lossy(stored.body()),
+            prev: hex_digits(&stored.prev_hash),
+            hash: hex_digits(&stored.hash),
+            // The strict check is several times faster.
+            body: str::from_utf8(stored.body()).map_or_else(|_| String::from_utf8_lossy(stored.body()), Into::into),
         }
     }
+}
+
+/// Several times faster than `hex::encode`.
+fn hex_digits(hash: &[u8; 32]) -> String {
+    let mut digits = vec![0; 2 * hash.len()];
+    hex::encode_to_slice(hash, &mut digits).expect("there are two digits for each byte");
+    String::from_utf8(digits).expect("hexadecimal digits are ASCII")
 }
 
 /// Why an encoder cannot be built from a receiver's settings.
@@ -208,6 +217,12 @@ fn kind_of(body: &str) -> String {
     #[derive(serde::Deserialize)]
     struct Kind {
         kind: String,
+    }
+    // It is the first field of all records that brokers write.
+    if let Some((kind, _)) = body.strip_prefix(r#"{"kind":""#).and_then(|rest| rest.split_once('"'))
+        && !kind.contains('\\')
+    {
+        return kind.to_owned();
     }
     serde_json::from_str::<Kind>(body).map_or_else(|_| "-".to_owned(), |record| record.kind)
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use selvedge_proto::identity::Anchors;
-use selvedge_proto::seal::{Seal, Signed, digest};
+use selvedge_proto::seal::{Digester, Seal, Signed};
 use selvedge_proto::tls::Renewable;
 use selvedge_storage::audit::{Journal, StreamId};
 use serde_json::json;
@@ -52,8 +52,8 @@ impl Open {
     /// Adds the lines that were sent of the records up to `upto`.
     pub(super) fn add<'a>(&mut self, upto: u64, lines: impl Iterator<Item = &'a Message>) {
         self.upto = upto;
-        let digest = |line: &Message| serde_json::from_str(&line.text).map(|line| digest(&line)).unwrap_or_default();
-        self.digests.extend(lines.map(digest));
+        let mut digester = Digester::default();
+        self.digests.extend(lines.map(|line| digester.digest(&line.text).unwrap_or_default()));
     }
 
     /// Returns true if another batch might not fit.

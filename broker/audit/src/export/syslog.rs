@@ -4,6 +4,7 @@
 //! receiver's kernel accepted it.
 
 use std::collections::VecDeque;
+use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
 use selvedge_broker_core::os::unsent_bytes;
@@ -21,6 +22,8 @@ const SETTLE: Duration = Duration::from_secs(3);
 const ENTERPRISE: u32 = 32_473;
 /// Facility `log audit` (13), severity `informational` (6).
 const PRIORITY: u32 = 13 * 8 + 6;
+/// Usually enough for the frame and the header of a message.
+const HEADER_BYTES: usize = 200;
 
 /// A connection to a syslog receiver.
 pub(super) struct Syslog {
@@ -39,7 +42,7 @@ impl Syslog {
         Ok(Self {
             stream: dialer.dial(&receiver.address).await?,
             framing: if is_bare { Framing::Newline } else { receiver.framing() },
-            host: (!is_bare).then(|| host.to_owned()),
+            host: (!is_bare).then(|| hostname(host)),
             sent: VecDeque::new(),
         })
     }
@@ -47,12 +50,20 @@ impl Syslog {
 
 impl Transport for Syslog {
     async fn send(&mut self, batch: &[Message]) -> Result<(), Error> {
-        let mut bytes = Vec::new();
+        let mut bytes = Vec::with_capacity(batch.iter().map(|message| message.text.len() + HEADER_BYTES).sum());
+        let mut header = Vec::new();
         for message in batch {
-            let line = self.host.as_ref().map_or_else(|| message.text.clone(), |host| line(message, host));
-            match self.framing {
-                Framing::OctetCounting => bytes.extend_from_slice(format!("{} {line}", line.len()).as_bytes()),
-                Framing::Newline => bytes.extend_from_slice(format!("{line}\n").as_bytes()),
+            header.clear();
+            if let Some(host) = &self.host {
+                write_header(&mut header, message, host)?;
+            }
+            if self.framing == Framing::OctetCounting {
+                write!(&mut bytes as &mut dyn Write, "{} ", header.len() + message.text.len())?;
+            }
+            bytes.extend_from_slice(&header);
+            bytes.extend_from_slice(message.text.as_bytes());
+            if self.framing == Framing::Newline {
+                bytes.push(b'\n');
             }
         }
         let write = async {
@@ -90,14 +101,20 @@ impl Transport for Syslog {
     }
 }
 
-/// Formats a message as RFC 5424 requires.
-fn line(message: &Message, host: &str) -> String {
-    let Message { id, kind, time_ms, text } = message;
-    let time = i64::try_from(*time_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
-    let time = time.map_or_else(|| "-".to_owned(), |time| format!("{time:.3}"));
+/// The host as RFC 5424 allows it.
+fn hostname(host: &str) -> String {
     let host: String = host.chars().filter(char::is_ascii_graphic).take(255).collect();
-    let host = if host.is_empty() { "-" } else { &host };
-    format!("<{PRIORITY}>1 {time} {host} selvedge - {kind} [selvedge@{ENTERPRISE} id=\"{id}\"] {text}")
+    if host.is_empty() { "-".to_owned() } else { host }
+}
+
+/// Writes what RFC 5424 puts before the text of a message.
+fn write_header(out: &mut impl Write, message: &Message, host: &str) -> io::Result<()> {
+    let Message { id, kind, time_ms, .. } = message;
+    match i64::try_from(*time_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok()) {
+        Some(time) => write!(out, "<{PRIORITY}>1 {time:.3}")?,
+        None => write!(out, "<{PRIORITY}>1 -")?,
+    }
+    write!(out, " {host} selvedge - {kind} [selvedge@{ENTERPRISE} id=\"{id}\"] ")
 }
 
 #[cfg(test)]

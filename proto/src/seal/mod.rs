@@ -1,6 +1,8 @@
 //! Seals: what a broker signs about the lines that it sent to a log receiver. Whoever has the lines and the cluster's pin
 //! can tell whether any were changed, removed or added since.
 
+mod canonical;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use rustls_pki_types::CertificateDer;
@@ -9,6 +11,7 @@ use serde_json::Value;
 
 use crate::identity::{self, Anchors, Kind, Pin, Role, is_signed_by, leads_to, sha256};
 use crate::tls::{self, Identity};
+pub use canonical::{Digester, digest};
 
 /// Signed before the text, so that nothing else that the broker's key signs can pass as a seal.
 const PURPOSE: &[u8] = b"selvedge seal\0";
@@ -55,7 +58,7 @@ pub struct Seal {
 impl Seal {
     /// Fills in what depends on the lines.
     pub fn of_lines(self, digests: &[[u8; 32]]) -> Self {
-        let marks: Vec<u8> = digests.iter().flat_map(|digest| digest[..MARK_BYTES].to_vec()).collect();
+        let marks: Vec<u8> = digests.iter().flat_map(|digest| &digest[..MARK_BYTES]).copied().collect();
         let (count, digest) = (digests.len() as u64, hex::encode(sha256(&digests.concat())));
         Self { count, digest, marks: BASE64.encode(marks), ..self }
     }
@@ -187,40 +190,6 @@ impl Signature {
 pub fn ca_chain(identity: &Identity, anchors: &Anchors) -> Vec<String> {
     let chain = identity.peer().ok().map(|peer| anchors.pin_chain(peer.authority)).filter(|chain| chain.len() > 1);
     chain.iter().flatten().map(|certificate| BASE64.encode(certificate)).collect()
-}
-
-/// SHA-256 of a line's JSON in a form that does not depend on spaces or on the order of fields, which receivers may
-/// change.
-pub fn digest(line: &Value) -> [u8; 32] {
-    let mut text = String::new();
-    write(line, &mut text);
-    sha256(text.as_bytes())
-}
-
-fn write(value: &Value, text: &mut String) {
-    let mut items = |open, close, items: Vec<(Option<&String>, &Value)>| {
-        text.push(open);
-        for (at, (name, item)) in items.into_iter().enumerate() {
-            if at > 0 {
-                text.push(',');
-            }
-            if let Some(name) = name {
-                *text += &Value::from(name.as_str()).to_string();
-                text.push(':');
-            }
-            write(item, text);
-        }
-        text.push(close);
-    };
-    match value {
-        Value::Array(list) => items('[', ']', list.iter().map(|item| (None, item)).collect()),
-        Value::Object(fields) => {
-            let mut fields: Vec<_> = fields.iter().map(|(name, item)| (Some(name), item)).collect();
-            fields.sort_by_key(|(name, _)| *name);
-            items('{', '}', fields);
-        }
-        other => *text += &other.to_string(),
-    }
 }
 
 #[cfg(test)]
