@@ -37,11 +37,12 @@ pub async fn record_access_changes(context: Arc<JobsContext>) {
     let mut rest = INTERVAL;
     let mut needs_mark = false;
     let mut waiting_since = None;
+    let mut up_to_date_at = Instant::now();
     loop {
         jobs::pause(std::mem::replace(&mut rest, INTERVAL)).await;
         let state = context.cluster.state();
         // A new leader must have applied its predecessor's mark.
-        if !context.cluster.lease().open() {
+        if !context.cluster.lease().open() || context.limits.overload.defers(up_to_date_at, Instant::now()) {
             continue;
         }
         let (number, marked) = (state.history().number, state.history_audited());
@@ -73,6 +74,7 @@ pub async fn record_access_changes(context: Arc<JobsContext>) {
             notify::tell_owners(&context, &state, &records);
         }
         done = Some(state);
+        up_to_date_at = Instant::now();
         if needs_mark || number.saturating_sub(marked) > UNMARKED_MAX {
             needs_mark = context.cluster.propose(Asker::BROKER, Body::MarkAudited(number), None).await.is_err();
         }

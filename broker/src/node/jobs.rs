@@ -110,10 +110,13 @@ fn table(
     });
     let state = (context.exporter.clone(), stop.clone());
     let receivers = Job::restarting("audit-receivers", state, |(exporter, stop)| exporter.run(stop));
-    let retention =
-        Job::restarting("audit-retention", jobs(), |it| retention::run(it.cluster.clone(), it.audit.clone()));
-    let state = (context.totals.clone(), context.cluster.clone(), name.clone());
-    let totals = Job::restarting("audit-totals", state, |(totals, cluster, name)| totals.run(cluster, name));
+    let retention = Job::restarting("audit-retention", jobs(), |it| {
+        retention::run(it.cluster.clone(), it.audit.clone(), it.limits.overload.clone())
+    });
+    let state = (context.totals.clone(), jobs(), name.clone());
+    let totals = Job::restarting("audit-totals", state, |(totals, it, name)| {
+        totals.run(it.cluster.clone(), name, it.limits.overload.clone())
+    });
 
     vec![
         (&[], alerts),

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use selvedge_api::activity::Mark;
 use selvedge_broker_core::background;
+use selvedge_broker_core::overload::Overload;
 use selvedge_cluster::Cluster;
 use selvedge_proto::jobs;
 use selvedge_storage::Error;
@@ -63,7 +64,7 @@ impl Totals {
     }
 
     /// Counts records as they are written, and notes incidents.
-    pub async fn run(self: Arc<Self>, cluster: Cluster, name: String) {
+    pub async fn run(self: Arc<Self>, cluster: Cluster, name: String, overload: Arc<Overload>) {
         let mut outages = outages::Outages::default();
         let mut marks = Vec::new();
         if self.log.journal().ends().keys().any(|stream| *stream != self.log.stream()) {
@@ -72,13 +73,22 @@ impl Totals {
         }
         let count = async {
             let mut pause = COUNT_INTERVAL;
+            let mut up_to_date_at = Instant::now();
             loop {
                 jobs::pause(pause).await;
                 marks.extend(outages.new_in(&cluster.state()));
+                if overload.defers(up_to_date_at, Instant::now()) {
+                    continue;
+                }
                 let (totals, marks) = (self.clone(), std::mem::take(&mut marks));
                 let counted = background::handle().spawn_blocking(move || totals.count(marks)).await;
                 let counted = counted.expect("counting has panicked");
-                pause = if matches!(counted, Ok((_, false))) { ROUND } else { COUNT_INTERVAL };
+                if matches!(counted, Ok((_, false))) {
+                    pause = ROUND;
+                } else {
+                    pause = COUNT_INTERVAL;
+                    up_to_date_at = Instant::now();
+                }
             }
         };
         let expire = async {

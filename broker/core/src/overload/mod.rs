@@ -35,6 +35,10 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// The time for which more audit records than this wait for the disk is queueing delay. Fewer share one sync, so
 /// refusing sessions would not make a slow disk faster.
 const UNSYNCED_RECORDS_MAX: u64 = 4_096;
+/// Deferred work starts once the level has been normal for this long: callers that back off cause shorter lulls.
+const CALM_MIN: Duration = Duration::from_secs(5);
+/// It starts anyway after this time.
+const DEFERRAL_MAX: Duration = Duration::from_secs(120);
 
 /// A request was refused because of load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +62,7 @@ struct Inner {
     most_shed: MostShed,
     delay: Duration,
     forced: Level,
+    level_changed_at: Option<Instant>,
 }
 
 impl Default for Overload {
@@ -70,6 +75,7 @@ impl Default for Overload {
             most_shed: MostShed::default(),
             delay: Duration::ZERO,
             forced: Level::Normal,
+            level_changed_at: None,
         };
         Self {
             inner: Mutex::new(inner),
@@ -155,6 +161,13 @@ impl Overload {
         drop(tokio::time::timeout(at_most, levels.wait_for(|now| *now < level)).await);
     }
 
+    /// Returns true if background work that can catch up later, and is due since this time, should leave the CPU to sessions.
+    pub fn defers(&self, due: Instant, now: Instant) -> bool {
+        let inner = self.inner.lock();
+        let is_calm = self.level() == Level::Normal && inner.level_changed_at.is_none_or(|at| now >= at + CALM_MIN);
+        !is_calm && now < due + DEFERRAL_MAX
+    }
+
     /// The last queueing delay that was measured.
     pub fn delay(&self) -> Duration {
         self.inner.lock().delay
@@ -188,6 +201,7 @@ impl Overload {
         }
         let level = inner.controller.level().max(inner.forced);
         if level != self.level() {
+            inner.level_changed_at = Some(Instant::now());
             self.level.send_replace(level);
         }
         if inner.controller.needs_round() {

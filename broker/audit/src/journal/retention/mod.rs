@@ -3,8 +3,10 @@
 mod outlook;
 mod shelf;
 
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use selvedge_broker_core::overload::Overload;
 use selvedge_cluster::Cluster;
 use selvedge_domain::command::{CursorMove, MoveCursors};
 use selvedge_domain::limits::CURSORS_MAX;
@@ -89,9 +91,9 @@ impl Log {
 }
 
 /// Deletes whole segments.
-pub async fn run(cluster: Cluster, log: Log) {
+pub async fn run(cluster: Cluster, log: Log, overload: Arc<Overload>) {
     // Indexing can take minutes, in which the journal must not run full.
-    futures::future::join(keep_room(&log, &cluster), keep_tidy(&log, &cluster)).await;
+    futures::future::join(keep_room(&log, &cluster), keep_tidy(&log, &cluster, &overload)).await;
 }
 
 async fn keep_room(log: &Log, cluster: &Cluster) {
@@ -118,7 +120,7 @@ async fn keep_room(log: &Log, cluster: &Cluster) {
     }
 }
 
-async fn keep_tidy(log: &Log, cluster: &Cluster) {
+async fn keep_tidy(log: &Log, cluster: &Cluster, overload: &Overload) {
     loop {
         let segment = open_segment(log).await;
         let (state, journal) = (cluster.state(), log.journal().clone());
@@ -136,12 +138,13 @@ async fn keep_tidy(log: &Log, cluster: &Cluster) {
             }
             Err(error) => tracing::error!(%error, "the task that indexes audit segments panicked"),
         }
-        let due = Instant::now() + TIDY_INTERVAL;
-        loop {
+        let tidied = Instant::now();
+        while tidied.elapsed() < TIDY_INTERVAL && open_segment(log).await == segment {
             tokio::time::sleep(SEALED_INTERVAL).await;
-            if Instant::now() >= due || open_segment(log).await != segment {
-                break;
-            }
+        }
+        let due = Instant::now().into_std();
+        while overload.defers(due, Instant::now().into_std()) {
+            tokio::time::sleep(SEALED_INTERVAL).await;
         }
     }
 }

@@ -111,3 +111,17 @@ fn a_gateway_that_keeps_its_backlog_to_itself_is_recognised_by_its_waits() {
         assert_eq!(model.level_max, level, "{at_a_time} at capacity {capacity}");
     }
 }
+
+#[test]
+fn background_work_waits_for_a_lasting_lull_but_not_for_ever() {
+    let overload = super::Overload::default();
+    let defers_after = |seconds| {
+        let now = std::time::Instant::now();
+        overload.defers(now, now + std::time::Duration::from_secs(seconds))
+    };
+    assert!(!defers_after(0));
+    overload.force(Level::Busy);
+    assert!(defers_after(119) && !defers_after(120));
+    overload.force(Level::Normal);
+    assert!(defers_after(0) && !defers_after(5));
+}
