@@ -1,5 +1,7 @@
 //! Expected verdicts that are stored with policies: a change that would break one is not made.
 
+use std::cell::LazyCell;
+
 use super::{Claimed, Context, ELSEWHERE, PolicyIndex, Principal, Request, TalkPolicies, decide};
 use crate::Feature;
 use crate::id::Id;
@@ -41,7 +43,15 @@ impl std::fmt::Display for TestFailure {
 
 /// Checks the expectations of every policy in a state.
 pub fn check_expected(state: &State, now_ms: u64) -> Checked {
-    check_tests_of(state, state.rows::<rows::Policy>(), now_ms)
+    let indexes = || (SegmentIndex::build(state), PolicyIndex::build(state));
+    check_tests_of(state, indexes, state.rows::<rows::Policy>(), now_ms)
+}
+
+/// The same, and much faster if there are indexes of a state with mostly the same policies.
+pub fn check_expected_with(state: &State, segments: &SegmentIndex, policies: &PolicyIndex, now_ms: u64) -> Checked {
+    let policies = policies.rebuild(state);
+    let tested: Vec<_> = policies.tested().filter_map(|id| state.by_id(id)).collect();
+    check_tests_of(state, || (segments.rebuild(state), policies), tested.into_iter(), now_ms)
 }
 
 /// Checks in `after` the denials that the policies of `before` expect.
@@ -50,17 +60,23 @@ pub fn check_denials(before: &State, after: &State, now_ms: u64) -> Checked {
         policy.tests.retain(|expected| !expected.allowed);
         policy
     };
-    check_tests_of(after, before.rows::<rows::Policy>().map(denials), now_ms)
+    let indexes = || (SegmentIndex::build(after), PolicyIndex::build(after));
+    check_tests_of(after, indexes, before.rows::<rows::Policy>().map(denials), now_ms)
 }
 
-fn check_tests_of(state: &State, tested: impl Iterator<Item = rows::Policy>, now_ms: u64) -> Checked {
+fn check_tests_of(
+    state: &State,
+    indexes: impl FnOnce() -> (SegmentIndex, PolicyIndex),
+    tested: impl Iterator<Item = rows::Policy>,
+    now_ms: u64,
+) -> Checked {
     let mut checked = Checked::default();
-    let (mut indexes, talk) = (None, std::cell::LazyCell::new(|| TalkPolicies::new(state.rows())));
+    let indexes = LazyCell::new(indexes);
+    let talk = LazyCell::new(|| TalkPolicies::new(state.rows()));
     for policy in
         tested.filter(|policy| !policy.tests.is_empty() && !crate::end_date::has_passed(policy.expires_ms, now_ms))
     {
-        let (segments, policies) =
-            indexes.get_or_insert_with(|| (SegmentIndex::build(state), PolicyIndex::build(state)));
+        let (segments, policies) = &*indexes;
         for expected in &policy.tests {
             let test = format!("policy `{}`: test `{expected}`", policy.name);
             let verdict = match expected.software.is_empty() {

@@ -260,6 +260,11 @@ impl PolicyIndex {
         !self.tested.is_empty()
     }
 
+    /// The policies that have tests, ordered by ID.
+    pub(super) fn tested(&self) -> impl Iterator<Item = Id> {
+        self.tested.iter().copied()
+    }
+
     /// The resources of the permits that can match these principals.
     pub(super) fn permitted_to<'a>(&'a self, principals: &'a [Scope]) -> impl Iterator<Item = &'a Scope> {
         let entries = principals.iter().filter_map(|principal| self.by_scope.get(principal)).flat_map(|it| it.iter());

@@ -78,7 +78,7 @@ pub use delegated::{SAME_SERVER, has_possible_aliases, names_to_compare};
 pub(crate) use denied_hosts::DeniedHosts;
 pub use entitlement::{Entitlement, Entitlements, sample_hosts};
 pub use evaluate::{Permit, Reason, TIMED_VERDICT_MS_MAX, Verdict, decide};
-pub use expected::{Checked, TestFailure, check_denials, check_expected};
+pub use expected::{Checked, TestFailure, check_denials, check_expected, check_expected_with};
 pub use explain::{
     EXPLAINED_POLICIES_MAX, Explanation, PolicyOutcome, PolicyTrace, ProfileTrace, SegmentTrace, Unmet, explain,
 };

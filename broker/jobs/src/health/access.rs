@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use selvedge_api::health::{Finding, FindingKind, Subject};
 use selvedge_broker_context::names::some_of;
+use selvedge_broker_core::decision::Indexes;
 use selvedge_broker_identity::login::CHECK_INTERVAL;
 use selvedge_cluster::Status;
 use selvedge_domain::policy::{self, CAUTIOUS_SINCE, GapKind, Principal};
@@ -36,7 +37,7 @@ pub(crate) fn findings(context: &JobsContext, state: &State, status: &Status) ->
     findings.extend(super::delegation::findings(state));
     findings.extend(unsent_invitations(state, status.now_ms));
     if indexes.policies.has_tests() {
-        findings.extend(failing_tests(state, status.now_ms));
+        findings.extend(failing_tests(state, &indexes, status.now_ms));
     }
     findings.extend(unconfirmed(state, status.now_ms));
     let supported = status.members.iter().map(|member| member.version).min().flatten();
@@ -124,8 +125,9 @@ fn twins(state: &State) -> Vec<Finding> {
 }
 
 /// Tests that expect a denial and fail, for instance since a user has joined a group.
-fn failing_tests(state: &State, now_ms: u64) -> Vec<Finding> {
-    let failures = policy::check_denials(state, state, now_ms).unmet.into_iter();
+fn failing_tests(state: &State, indexes: &Indexes, now_ms: u64) -> Vec<Finding> {
+    let checked = policy::check_expected_with(state, &indexes.segments, &indexes.policies, now_ms);
+    let failures = checked.unmet.into_iter().filter(|failure| !failure.expected.allowed);
     let next = "find the allow rule with `selvedge explain`, then change the policies or the test";
     failures
         .map(|failure| {

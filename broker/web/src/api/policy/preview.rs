@@ -44,10 +44,12 @@ impl Preview {
         let command = Command::new(caller.actor.clone(), context.cluster.node(), None, Body::Apply(change));
         let (now_ms, edge) = (context.cluster.now_ms(), context.edge.clone().filter(|_| counts_sessions));
         let scope = caller.scope.clone();
+        let decider = context.decider.clone();
         let previewed = tokio::task::spawn_blocking(move || {
             let (after, mut changed) = after(&before, now_ms, &command)?;
             leads::limit_changes(scope.as_ref(), &after, &mut changed);
-            let checked = policy::check_expected(&after, now_ms);
+            let indexes = decider.indexes(&before);
+            let checked = policy::check_expected_with(&after, &indexes.segments, &indexes.policies, now_ms);
             // Only administrators write tests, which may be about any application.
             let checked = match (check_tests(&before, now_ms, &checked), &scope) {
                 (tested, None) => tested.map(|()| checked)?,
