@@ -13,6 +13,8 @@ const ROUND_TRIPS: usize = 8;
 const RATE_WINDOW: Duration = Duration::from_secs(3);
 /// A stall is forgotten after this long without another one.
 const STALLS_KEPT: Duration = Duration::from_secs(300);
+/// A direct link is interrupted if nothing arrives for this long. Brokers ping every second.
+const INTERRUPTION_MIN: Duration = Duration::from_secs(2);
 
 /// The links to all other brokers.
 #[derive(Default)]
@@ -58,6 +60,8 @@ struct Observed {
     known_since: Option<Instant>,
     /// When bytes last arrived on a connection that this broker dialled, by [`Way`].
     answered: [Option<Instant>; 2],
+    /// When the direct link last began to answer after an interruption.
+    answering_since: Option<Instant>,
     received_bytes: u64,
     /// The broker's count of bytes from this one at the start of a window, and when it told it.
     delivered: Option<(u64, Instant)>,
@@ -75,6 +79,10 @@ impl PeerLink {
     pub(crate) fn note_received(&self, bytes: usize, dialled: Option<Way>, now: Instant) {
         let mut observed = self.0.lock();
         observed.received_bytes += bytes as u64;
+        let was_interrupted = |last: Instant| now >= last + INTERRUPTION_MIN;
+        if dialled == Some(Way::Direct) && observed.answered[Way::Direct as usize].is_none_or(was_interrupted) {
+            observed.answering_since = Some(now);
+        }
         if let Some(way) = dialled {
             observed.answered[way as usize] = Some(now);
         }
@@ -123,6 +131,11 @@ impl PeerLink {
     /// Returns true if the broker has answered this recently on a connection that takes this way.
     pub(crate) fn answered_on(&self, way: Way, within: Duration) -> bool {
         is_recent(self.0.lock().answered[way as usize], within)
+    }
+
+    /// Returns true if the broker has been answering directly all the time since then.
+    pub(crate) fn has_answered_since(&self, since: Instant) -> bool {
+        self.answered_on(Way::Direct, INTERRUPTION_MIN) && self.0.lock().answering_since.is_some_and(|at| at <= since)
     }
 
     /// Returns true if the broker has answered this recently.
@@ -175,4 +188,27 @@ impl PeerLink {
 
 fn is_recent(at: Option<Instant>, within: Duration) -> bool {
     at.is_some_and(|at| at.elapsed() < within)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_broker_that_is_back_after_a_power_cut_has_not_answered_all_the_time() {
+        let link = PeerLink::default();
+        let answer_after = async |seconds| {
+            tokio::time::advance(Duration::from_secs(seconds)).await;
+            link.note_received(1, Some(Way::Direct), Instant::now());
+            Instant::now()
+        };
+        let before = answer_after(0).await;
+        answer_after(1).await;
+        assert!(link.has_answered_since(before));
+        let after = answer_after(3).await;
+        answer_after(1).await;
+        assert!(!link.has_answered_since(before) && link.has_answered_since(after));
+        tokio::time::advance(INTERRUPTION_MIN).await;
+        assert!(!link.has_answered_since(after));
+    }
 }
