@@ -1,5 +1,6 @@
 //! What the benchmark programs share, and the parts of them that have tests.
 
+pub mod audit;
 pub mod datacentre;
 pub mod line;
 pub mod load;
@@ -19,8 +20,11 @@ pub fn pairs() -> anyhow::Result<usize> {
     Ok(pairs.get())
 }
 
-/// Returns the path of the binary that was built together with this benchmark.
+/// Returns the path of the binary to measure: `PROGRAM`, or the one that was built together with this benchmark.
 pub fn binary() -> anyhow::Result<PathBuf> {
+    if let Some(program) = std::env::var_os("PROGRAM").filter(|path| !path.is_empty()) {
+        return std::fs::canonicalize(&program).with_context(|| format!("cannot find `{}`", program.display()));
+    }
     let bin = std::env::current_exe()?.with_file_name("selvedge");
     ensure!(bin.exists(), "`{}` does not exist: run this benchmark with `scripts/bench`", bin.display());
     Ok(bin)

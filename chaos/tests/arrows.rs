@@ -46,7 +46,7 @@ const ARROWS: [(&str, &[&str]); 36] = [
     ("chaos", &["demo", "domain"]),
     ("chaos/fuzz", &[]),
     ("chaos/simulation", &["chaos", "broker", "lib/session", "connector"]),
-    ("benches", &["broker", "lib/session", "connector", "e2e"]),
+    ("benches", &["broker", "lib/session", "connector", "demo", "e2e"]),
     (".config/workspace-hack", &[]),
 ];
 

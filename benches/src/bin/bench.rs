@@ -67,6 +67,7 @@ fn main() -> anyhow::Result<()> {
     wait("a first flow", || [bulk, plain, rival.address].iter().all(|address| flow(*address, 1 << 20).is_ok()));
 
     print_machine(&rival.version);
+    print!("default congestion control: {}", std::fs::read_to_string("/proc/sys/net/ipv4/tcp_congestion_control")?);
     if args.first_byte {
         println!("RESULT bench {}", first_byte(first, echo.address)?);
         return Ok(());

@@ -32,6 +32,8 @@ use super::trouble;
 pub const PATIENCE: Duration = Duration::from_secs(120);
 const FRAME_INTERVAL: Duration = Duration::from_millis(10);
 const IN_FLIGHT: usize = 4;
+/// Refuses connections.
+const NOWHERE: &str = "127.0.0.1:1";
 
 /// The first line: what to run.
 #[derive(Clone, Serialize, Deserialize)]
@@ -75,6 +77,8 @@ pub enum Order {
     Recover { spare: bool },
     /// Stops a client, and starts it again.
     Restart { client: usize },
+    /// Starts clients again, unable to reach these brokers.
+    Confine { clients: Range<usize>, unreachable: Vec<String> },
     /// Answers how many control streams have timed out.
     TimedOut,
 }
@@ -101,7 +105,7 @@ pub async fn serve() -> anyhow::Result<()> {
     if !share.connectors.is_empty() {
         start_machines(&share).await?;
     }
-    let start = |n| start_client(&share, n);
+    let start = |n| start_client(&share, n, Via::new());
     let clients = stream::iter(share.clients.clone()).map(start).buffered(IN_FLIGHT).try_collect().await?;
     let mut generator = Generator { share, clients, held: Vec::new(), senders: Vec::new(), marked: Vec::new() };
     println!("[]");
@@ -163,10 +167,12 @@ impl Generator {
                         .extend(streams.iter().position(|stream| stream.name == broker).map(|rank| (at, rank > 0)));
                 }
             }
-            Order::Restart { client } => {
-                self.clients.remove(client).stop().await;
-                released(&self.share.states.join(format!("device{}", self.share.clients.start + client))).await?;
-                self.clients.insert(client, start_client(&self.share, self.share.clients.start + client).await?);
+            Order::Restart { client } => self.restart(client, Via::new()).await?,
+            Order::Confine { clients, unreachable } => {
+                let via: Via = unreachable.into_iter().map(|broker| (broker, NOWHERE.to_owned())).collect();
+                for client in clients {
+                    self.restart(client, via.clone()).await?;
+                }
             }
             Order::TimedOut => return Ok(json!([trouble::timed_out()])),
             Order::Recover { spare } => {
@@ -176,6 +182,14 @@ impl Generator {
             }
         }
         Ok(json!([]))
+    }
+
+    async fn restart(&mut self, at: usize, via: Via) -> anyhow::Result<()> {
+        let n = self.share.clients.start + at;
+        self.clients.remove(at).stop().await;
+        released(&self.share.states.join(format!("device{n}"))).await?;
+        self.clients.insert(at, start_client(&self.share, n, via).await?);
+        Ok(())
     }
 
     /// Opens a session, and waits for the application's first answer.
@@ -253,9 +267,9 @@ async fn released(state_dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn start_client(share: &Share, n: usize) -> anyhow::Result<Client> {
+async fn start_client(share: &Share, n: usize, via: Via) -> anyhow::Result<Client> {
     let state_dir = share.states.join(format!("device{n}"));
-    let client = Client::start_bare(Options { state_dir, via: Via::new() })?;
+    let client = Client::start_bare(Options { state_dir, via })?;
     client.ready(PATIENCE).await?;
     Ok(client)
 }

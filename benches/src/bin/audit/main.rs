@@ -1,24 +1,22 @@
 //! Compares the delivery of audit records with rsyslog. Both drain a backlog from disk to the same receiver over TCP; the
 //! lines are the same.
 
-mod load;
 mod rsyslog;
-mod sink;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::ensure;
+use selvedge_benches::audit::{Changes, Sink};
 use selvedge_benches::machine;
 use selvedge_benches::machine::median;
 use selvedge_e2e::{Deployment, free_ports, wait, wait_for};
 
-use load::Load;
 use rsyslog::Rsyslog;
-use sink::Sink;
 
 /// How long records accumulate before each run.
 const AWAY: Duration = Duration::from_secs(15);
+const IN_FLIGHT: usize = 128;
 
 fn main() -> anyhow::Result<()> {
     let bin = selvedge_benches::binary()?;
@@ -30,11 +28,12 @@ fn main() -> anyhow::Result<()> {
     let [address] = free_ports();
     let applied = deployment.apply(&format!("kind: Receiver\nname: siem\naddress: {address}\nformat: json\n"));
     ensure!(applied.status.success(), "the receiver was refused: {}", String::from_utf8_lossy(&applied.stderr));
-    let load = Load::new(&deployment)?;
+    let load = Changes::new(&deployment, IN_FLIGHT)?;
+    let web = deployment.brokers[0].web;
     let mut received = Vec::new();
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
     for pair in 1..=pairs {
-        load.run(|| std::thread::sleep(AWAY))?;
+        load.run(web, || std::thread::sleep(AWAY))?;
         let own = Sink::open(address)?.drained(broker)?;
         let other = Rsyslog::start(&rsyslogd)?.drained(&own.lines)?;
         // rsyslog adds a line of its own when it starts.
@@ -49,12 +48,12 @@ fn main() -> anyhow::Result<()> {
 
     let mut drain = Vec::new();
     for run in 1..=pairs {
-        let (arrival, own) = load.run(|| {
-            let before = load.changes();
+        let (arrival, own) = load.run(web, || {
+            let before = load.acknowledged();
             std::thread::sleep(AWAY);
-            let arrived = load.changes() - before;
+            let arrived = load.acknowledged() - before;
             // The load continues until the receiver has caught up with it.
-            let own = Sink::open(address)?.caught_up(broker, || load.changes() - before)?;
+            let own = Sink::open(address)?.caught_up(broker, || load.acknowledged() - before)?;
             anyhow::Ok((arrived as f64 / AWAY.as_secs_f64(), own))
         })??;
         println!("run {run}: {arrival:.0} changes/s arrive, {:.0} are delivered under the same load", own.rate);

@@ -7,10 +7,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::ensure;
+use selvedge_benches::audit::{Drained, Sink};
 use selvedge_benches::machine::{Moment, cpu_seconds};
 use selvedge_e2e::{Process, free_ports, install_tool, wait};
-
-use crate::sink::{Drained, Sink};
 
 /// Time limit for storing the lines.
 const STORE: Duration = Duration::from_secs(300);

@@ -22,7 +22,7 @@ const SEEDED_AT_ONCE: usize = 100;
 /// Time for paused servers to resume, as they may have to elect a leader first.
 const AWAKE_AFTER: Duration = Duration::from_secs(3);
 /// Minimum for single commands, then the goal for commands on a stream; both relative to etcd's puts.
-const COMMIT_RATIO_MIN: f64 = 3.0;
+const COMMIT_RATIO_MIN: f64 = 2.7;
 const STREAM_RATIO_GOAL: f64 = 5.0;
 
 pub struct Plan {

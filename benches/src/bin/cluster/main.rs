@@ -13,6 +13,7 @@ mod failover;
 mod grpc;
 mod history;
 mod load;
+mod regions;
 mod scale;
 mod scim;
 mod supervise;
@@ -65,6 +66,7 @@ enum Part {
     Commits,
     Failover,
     History,
+    Regions,
     Scale,
 }
 
@@ -145,6 +147,9 @@ fn measure(args: &Args) -> anyhow::Result<ExitCode> {
     }
     if wanted(Part::History) {
         findings.part("history", |findings| history::run(&bin, &runtime, args.scale, findings));
+    }
+    if wanted(Part::Regions) {
+        findings.part("regions", |findings| regions::run(&bin, &runtime, findings));
     }
     if wanted(Part::Scale) {
         findings.part("scale", |findings| scale::run(&bin, &runtime, args.scale, args.seed, findings));

@@ -13,7 +13,7 @@ use tokio::net::TcpSocket;
 use tokio::time::{interval, sleep, timeout};
 
 use crate::api::{Api, address_in};
-use crate::organisation::{Organisation, segment, user_name};
+use crate::organisation::{Organisation, Size, segment, user_name};
 use crate::trouble;
 
 const PUSH_INTERVAL: Duration = Duration::from_millis(50);
@@ -33,6 +33,22 @@ pub async fn change_for_nobody(api: &Api, organisation: &Organisation, n: usize)
         _ => json!({ "Policy": { "name": "unused", "allow": allow } }),
     };
     api.apply(&[object]).await
+}
+
+/// Adds a deny with two tests for every tenth application. Every later change has to check these tests.
+pub async fn add_denies(api: &Api, size: Size, port: u16) -> anyhow::Result<()> {
+    let deny = |n: usize| {
+        // Its members have no client that uses this application.
+        let group = format!("g{}", (n + size.segments / 2) % size.segments);
+        let to = format!("{}:{port}", size.host(n));
+        let tests = [
+            json!({ "groups": [group], "to": to, "allowed": false }),
+            json!({ "user": user_name(n), "to": to, "allowed": true }),
+        ];
+        let deny = json!({ "groups": [group], "segments": [format!("s{n}")] });
+        json!({ "Policy": { "name": format!("deny{n}"), "deny": deny, "tests": tests } })
+    };
+    api.apply(&(0..size.segments).step_by(10).map(deny).collect::<Vec<_>>()).await
 }
 
 /// A busy day for administrators. Returns only if something fails.

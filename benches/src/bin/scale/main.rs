@@ -4,6 +4,7 @@
 mod disk;
 mod disturb;
 mod measure;
+mod own_core;
 mod soak;
 
 use std::path::PathBuf;

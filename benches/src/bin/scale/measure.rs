@@ -13,6 +13,7 @@ use crate::api::Api;
 use crate::crowd::{Application, Process, ask_all};
 use crate::generator::{Order, PATIENCE, Share, now_ms};
 use crate::organisation::{Organisation, Size};
+use crate::own_core::OwnCore;
 use crate::{Args, BROKERS, disturb};
 
 /// Processes with clients, and as many with connectors.
@@ -56,6 +57,7 @@ struct Cpu {
 pub async fn all(deployment: &mut Deployment, api: &Api, size: Size, args: &Args) -> anyhow::Result<Figures> {
     let (begun, application) = (Moment::now(), Application::start().await?);
     let organisation = &Organisation::create(deployment, api, size, application.port).await?;
+    disturb::add_denies(api, size, application.port).await?;
     println!("created and enrolled in {:.0?}", begun.elapsed());
     let share = Share { size, states: organisation.states(), port: application.port, connectors: 0..0, clients: 0..0 };
     let each = size.connectors / PROCESSES;
@@ -169,8 +171,22 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Times new sessions with and without disturbances, in turn, so that a slow minute affects all alike.
+    /// Times new sessions with and without disturbances, in turn, so that a slow minute affects all alike. They go through
+    /// the leader, which has a core to itself, as it would have on a machine of its own.
     async fn compare(&mut self) -> anyhow::Result<()> {
+        let leader = self.deployment.leader();
+        let followers = self.deployment.brokers.iter().enumerate().filter(|(broker, _)| *broker != leader);
+        let unreachable = followers.map(|(_, broker)| broker.name.clone()).collect();
+        let clients = self.timed();
+        ask_all(&mut self.clients, Order::Confine { clients: clients.clone(), unreachable }).await?;
+        let others = (0..BROKERS).filter(|broker| *broker != leader).map(|broker| self.deployment.broker_pid(broker));
+        let own_core = OwnCore::give(self.deployment.broker_pid(leader), others.chain(self.load_pids()).collect())?;
+        self.rounds().await?;
+        drop(own_core);
+        ask_all(&mut self.clients, Order::Confine { clients, unreachable: Vec::new() }).await.map(drop)
+    }
+
+    async fn rounds(&mut self) -> anyhow::Result<()> {
         let (api, organisation) = (self.api, self.organisation);
         let edges: Vec<_> = self.deployment.brokers.iter().map(|broker| broker.edge).collect();
         self.opens("warming up").await?;
@@ -197,7 +213,7 @@ impl Run<'_> {
         let within = self.phase / (ROUNDS + 1);
         let count = OPENS_PER_SECOND * within.as_millis() as usize / 1_000 / PROCESSES;
         let cpu = self.cpu()?;
-        let order = Order::Open { clients: self.staying(), count, within };
+        let order = Order::Open { clients: self.timed(), count, within };
         let mut times = ask_all(&mut self.clients, order).await?;
         self.spent(what, &cpu)?;
         for ms in times.iter_mut().filter(|ms| **ms >= PATIENCE.as_millis() as f64) {
@@ -310,6 +326,16 @@ impl Run<'_> {
         0..self.each() - LEAVERS / PROCESSES
     }
 
+    /// Those whose sessions are timed. They hold no idle sessions.
+    fn timed(&self) -> Range<usize> {
+        self.each() / 10..self.each() / 5
+    }
+
+    /// The load generators, and this process.
+    fn load_pids(&self) -> impl Iterator<Item = u32> {
+        self.clients.iter().chain(&self.machines).map(|it| it.pid).chain([std::process::id()])
+    }
+
     fn note(&mut self, key: &'static str, value: f64) {
         let value = (value * 100.0).round() / 100.0;
         println!("  {key}={value}");
@@ -332,8 +358,7 @@ impl Run<'_> {
 
     fn cpu(&self) -> anyhow::Result<Cpu> {
         let brokers = (0..BROKERS).map(|broker| cpu_seconds(self.deployment.broker_pid(broker)));
-        let load =
-            self.clients.iter().chain(&self.machines).map(|it| it.pid).chain([std::process::id()]).map(cpu_seconds);
+        let load = self.load_pids().map(cpu_seconds);
         Ok(Cpu { brokers: brokers.collect::<Result<_, _>>()?, load: load.sum::<Result<_, _>>()?, at: Moment::now() })
     }
 

@@ -8,7 +8,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use selvedge_benches::machine::median;
+use selvedge_benches::machine::{cpu_seconds, median};
 use selvedge_benches::source::{Echo, Source, first_byte_ms};
 use selvedge_benches::wireguard;
 use selvedge_e2e::network::sh;
@@ -53,6 +53,8 @@ struct Network {
 impl Network {
     fn start() -> anyhow::Result<Self> {
         let conditions = Arc::new(Conditions::default());
+        // Connections choose their congestion control by the round trip of their handshake.
+        conditions.set(DELAY_MS, 0);
         for (name, address) in [USER, APPLICATION] {
             line::machine(name, address, &conditions)?;
         }
@@ -100,9 +102,15 @@ impl Network {
             within(USER.0, || mib_per_s(source))
         };
         // BBR is not last, so that the connector's next hop starts with CUBIC.
-        let [ours, bbr, cubic] =
-            medians(|| Ok([download(own, "cubic")?, download(plain, "bbr")?, download(plain, "cubic")?]))?;
+        let broker = self.deployment.broker_pid(0);
+        let [ours, cpu_per_gib, bbr, cubic] = medians(|| {
+            let before = cpu_seconds(broker)?;
+            let ours = download(own, "cubic")?;
+            let cpu_per_gib = (cpu_seconds(broker)? - before) / (ours * FLOW_TIME.as_secs_f64() / 1024.0);
+            Ok([ours, cpu_per_gib, download(plain, "bbr")?, download(plain, "cubic")?])
+        })?;
         println!("MiB/s with {loss_pct} % loss: {ours:.2}; plain TCP {cubic:.2}, with BBR {bbr:.2}");
+        println!("broker CPU with {loss_pct} % loss: {cpu_per_gib:.2} s per GiB");
         if has_wireguard {
             let inside = SocketAddr::from((wireguard::INSIDE[1], self.bulk_port));
             let [tunnelled] = medians(|| Ok([download(inside, "cubic")?]))?;

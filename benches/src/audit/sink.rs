@@ -8,7 +8,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::ensure;
-use selvedge_benches::machine::{Moment, cpu_seconds};
+
+use crate::machine::{Moment, cpu_seconds};
 
 /// Without a message for this long, the sender has sent everything.
 const QUIET: Duration = Duration::from_secs(5);
@@ -37,6 +38,7 @@ struct Shared {
 
 /// What arrived, and what that cost the sender.
 pub struct Drained {
+    /// The messages, without their framing.
     pub lines: Vec<String>,
     /// Recorded changes per second.
     pub rate: f64,
@@ -44,6 +46,7 @@ pub struct Drained {
 }
 
 impl Drained {
+    /// Lines per CPU second of the sender.
     pub fn per_cpu_second(&self) -> f64 {
         self.lines.len() as f64 / self.cpu_s
     }
@@ -57,6 +60,7 @@ impl fmt::Display for Drained {
 }
 
 impl Sink {
+    /// Starts listening.
     pub fn open(address: SocketAddr) -> std::io::Result<Self> {
         let listener = TcpListener::bind(address)?;
         let shared = Arc::new(Mutex::new(Shared::default()));
@@ -99,6 +103,7 @@ impl Sink {
         Ok(Drained { lines: self.close(), rate, cpu_s: spent })
     }
 
+    /// Returns true if something has arrived, but nothing lately.
     pub fn is_quiet(&self) -> bool {
         self.last().is_some_and(|last| last.elapsed() >= QUIET)
     }
@@ -117,7 +122,8 @@ impl Sink {
         lines
     }
 
-    fn changes(&self) -> usize {
+    /// Number of records of changes that have arrived.
+    pub fn changes(&self) -> usize {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner).changes
     }
 

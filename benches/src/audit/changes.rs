@@ -11,46 +11,45 @@ use serde_json::json;
 
 /// Each directory may send 200 requests per second.
 const DIRECTORIES: usize = 32;
-/// Users of each directory, each changed by one request at a time.
-const USERS: usize = 4;
 
-pub struct Load {
+/// Directories, and the users that they keep changing.
+pub struct Changes {
     runtime: tokio::runtime::Runtime,
-    web: SocketAddr,
     /// Token and user IDs of each directory.
     directories: Vec<(String, Vec<String>)>,
     changes: Arc<AtomicU64>,
 }
 
-impl Load {
-    pub fn new(deployment: &Deployment) -> anyhow::Result<Self> {
+impl Changes {
+    /// Creates one user for each request that is to be in flight; their number is rounded up to a multiple of 32.
+    pub fn new(deployment: &Deployment, in_flight: usize) -> anyhow::Result<Self> {
         let directory = |number: usize| {
             let token = deployment.directory(&format!("bench{number}"));
-            let users = (0..USERS).map(|user| deployment.user(&token, &format!("bench{user}@test.example"))).collect();
+            let user = |user| deployment.user(&token, &format!("bench{user}@test.example"));
+            let users = (0..in_flight.div_ceil(DIRECTORIES)).map(user).collect();
             (token, users)
         };
         Ok(Self {
             runtime: tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?,
-            web: deployment.brokers[0].web,
             directories: (0..DIRECTORIES).map(directory).collect(),
             changes: Arc::default(),
         })
     }
 
     /// Number of changes made so far.
-    pub fn changes(&self) -> u64 {
+    pub fn acknowledged(&self) -> u64 {
         self.changes.load(Ordering::Relaxed)
     }
 
-    /// Changes users while `during` runs.
-    pub fn run<R>(&self, during: impl FnOnce() -> R) -> anyhow::Result<R> {
+    /// Changes users at a broker's web listener while `during` runs.
+    pub fn run<R>(&self, web: SocketAddr, during: impl FnOnce() -> R) -> anyhow::Result<R> {
         let stop = Arc::new(AtomicBool::new(false));
         let mut tasks = tokio::task::JoinSet::new();
         for (token, users) in &self.directories {
             let client = reqwest::Client::builder().tls_danger_accept_invalid_certs(true).build()?;
             for id in users {
                 let request = client
-                    .patch(format!("https://{}/scim/v2/Users/{id}", self.web))
+                    .patch(format!("https://{web}/scim/v2/Users/{id}"))
                     .bearer_auth(token)
                     .header("content-type", "application/scim+json");
                 let (stop, changes) = (stop.clone(), self.changes.clone());
