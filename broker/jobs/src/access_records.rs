@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use selvedge_api::record::{AccessChangeRecord, NamedPrincipal, Record};
 use selvedge_broker_core::decision::Indexes;
-use selvedge_domain::history::{Transition, transitions};
+use selvedge_domain::history::{TRANSITIONS_MAX, Transition, transitions};
 use selvedge_domain::policy::effects::{Certainty, Direction, Effect, IndexedState, Target, compare};
 use selvedge_domain::policy::{Principal, period};
 use selvedge_domain::rows::{Delegation, Policy, Segment};
@@ -30,6 +30,9 @@ const HISTORY_WAIT: Duration = Duration::from_secs(60);
 const RECORDS_MAX: usize = 1_000;
 /// Records of the history without an effect, after which the log notes the progress anyway.
 const UNMARKED_MAX: u64 = 1_000;
+/// Records of the history that may wait for the end of an overload. A crowded round merges changes, which would hide a
+/// gain that was soon taken back.
+const DEFERRED_MAX: u64 = TRANSITIONS_MAX as u64 / 2;
 
 /// Follows the history while this broker leads.
 pub async fn record_access_changes(context: Arc<JobsContext>) {
@@ -42,11 +45,14 @@ pub async fn record_access_changes(context: Arc<JobsContext>) {
         jobs::pause(std::mem::replace(&mut rest, INTERVAL)).await;
         let state = context.cluster.state();
         // A new leader must have applied its predecessor's mark.
-        if !context.cluster.lease().open() || context.limits.overload.defers(up_to_date_at, Instant::now()) {
+        if !context.cluster.lease().open() {
             continue;
         }
         let (number, marked) = (state.history().number, state.history_audited());
         let from = done.as_ref().map_or(marked, |it| it.history().number);
+        if number.saturating_sub(from) < DEFERRED_MAX && context.limits.overload.defers(up_to_date_at, Instant::now()) {
+            continue;
+        }
         if from < number {
             let begun = Instant::now();
             let (shared, present, start) = (context.clone(), state.clone(), done.clone());

@@ -15,7 +15,7 @@ mod transitions;
 pub use past::{Chain, Undo, Unknown, Visited, state_at};
 pub(crate) use record::OldRow;
 pub use record::{Cause, Head, Record, Step};
-pub use transitions::{Transition, transitions};
+pub use transitions::{TRANSITIONS_MAX, Transition, transitions};
 
 use crate::state::Table;
 

@@ -6,7 +6,7 @@ use super::{Cause, Chain, Step, Undo, Unknown};
 use crate::State;
 
 /// Transitions of one round.
-const TRANSITIONS_MAX: usize = 100;
+pub const TRANSITIONS_MAX: usize = 100;
 
 /// One or more consecutive commands.
 pub struct Transition<'a> {
