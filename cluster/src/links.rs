@@ -12,7 +12,7 @@ use tokio::time::Instant;
 const ROUND_TRIPS: usize = 8;
 const RATE_WINDOW: Duration = Duration::from_secs(3);
 /// A stall is forgotten after this long without another one.
-const STALLS_KEPT: Duration = Duration::from_secs(300);
+pub(crate) const STALLS_KEPT: Duration = Duration::from_secs(300);
 /// A direct link is interrupted if nothing arrives for this long. Brokers ping every second.
 const INTERRUPTION_MIN: Duration = Duration::from_secs(2);
 
@@ -62,6 +62,8 @@ struct Observed {
     answered: [Option<Instant>; 2],
     /// When the direct link last began to answer after an interruption.
     answering_since: Option<Instant>,
+    /// When the log last stalled although heartbeats passed all the time.
+    packets_lost_at: Option<Instant>,
     received_bytes: u64,
     /// The broker's count of bytes from this one at the start of a window, and when it told it.
     delivered: Option<(u64, Instant)>,
@@ -110,10 +112,14 @@ impl PeerLink {
         round_trips.push_front(time);
     }
 
-    /// Notes that the connection for the log has failed while others work.
-    pub(crate) fn note_stall(&self) {
+    /// Notes that the connection for the log has failed while others work, after a wait that began at this time.
+    pub(crate) fn note_stall(&self, begun: Instant) {
         let stalls = self.stalls() + 1;
         let mut observed = self.0.lock();
+        // If heartbeats were interrupted too, the broker's machine may just have been off.
+        if observed.answering_since.is_some_and(|at| at <= begun) {
+            observed.packets_lost_at = Some(Instant::now());
+        }
         observed.stalls = stalls;
         observed.stalled_at = Some(Instant::now());
         observed.stalls_in_a_row += 1;
@@ -131,11 +137,6 @@ impl PeerLink {
     /// Returns true if the broker has answered this recently on a connection that takes this way.
     pub(crate) fn answered_on(&self, way: Way, within: Duration) -> bool {
         is_recent(self.0.lock().answered[way as usize], within)
-    }
-
-    /// Returns true if the broker has been answering directly all the time since then.
-    pub(crate) fn has_answered_since(&self, since: Instant) -> bool {
-        self.answered_on(Way::Direct, INTERRUPTION_MIN) && self.0.lock().answering_since.is_some_and(|at| at <= since)
     }
 
     /// Returns true if the broker has answered this recently.
@@ -181,8 +182,8 @@ impl PeerLink {
         if is_recent(observed.stalled_at, STALLS_KEPT) { observed.stalls } else { 0 }
     }
 
-    pub(crate) fn stalled(&self, within: Duration) -> bool {
-        is_recent(self.0.lock().stalled_at, within)
+    pub(crate) fn lost_large_packets(&self, within: Duration) -> bool {
+        is_recent(self.0.lock().packets_lost_at, within)
     }
 }
 
@@ -195,7 +196,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_broker_that_is_back_after_a_power_cut_has_not_answered_all_the_time() {
+    async fn a_stall_during_a_power_cut_counts_but_is_not_blamed_on_large_packets() {
         let link = PeerLink::default();
         let answer_after = async |seconds| {
             tokio::time::advance(Duration::from_secs(seconds)).await;
@@ -203,12 +204,12 @@ mod tests {
             Instant::now()
         };
         let before = answer_after(0).await;
-        answer_after(1).await;
-        assert!(link.has_answered_since(before));
         let after = answer_after(3).await;
+        link.note_stall(before);
+        link.note_stall(before);
+        assert!(!link.carries_log() && !link.lost_large_packets(STALLS_KEPT));
         answer_after(1).await;
-        assert!(!link.has_answered_since(before) && link.has_answered_since(after));
-        tokio::time::advance(INTERRUPTION_MIN).await;
-        assert!(!link.has_answered_since(after));
+        link.note_stall(after);
+        assert!(link.lost_large_packets(STALLS_KEPT));
     }
 }

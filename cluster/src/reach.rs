@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::core::Core;
 use crate::detour;
 use crate::dial::Purpose;
-use crate::links::PeerLink;
+use crate::links::{PeerLink, Way};
 use crate::watched::SILENCE_MAX;
 
 const PING_INTERVAL: Duration = Duration::from_secs(1);
@@ -62,10 +62,9 @@ async fn check_log(core: Arc<Core>, peer: u64, waiting: Arc<Mutex<BTreeSet<u64>>
     let link = core.dialer.links().to(peer);
     match answer {
         Some(Ok(())) => link.note_log_answered(),
-        // A broker that is stopped or restarting refuses at once; only a timeout takes this long. If heartbeats were
-        // interrupted too, its machine was off or unreachable.
-        Some(Err(_)) if begun.elapsed() >= STALL_MIN && link.has_answered_since(begun) => {
-            link.note_stall();
+        // A broker that is stopped or restarting refuses at once; only a timeout takes this long.
+        Some(Err(_)) if begun.elapsed() >= STALL_MIN && link.answered_on(Way::Direct, STALL_MIN) => {
+            link.note_stall(begun);
             detour::search(core, peer).await;
         }
         _ => {}

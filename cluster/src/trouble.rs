@@ -8,7 +8,7 @@ use selvedge_proto::peer as wire;
 use tokio::time::Instant;
 
 use crate::core::Core;
-use crate::links::Way;
+use crate::links::{STALLS_KEPT, Way};
 use crate::membership::MEMBERS_MAX;
 use crate::reports::Reported;
 use crate::watched::SILENCE_MAX;
@@ -72,8 +72,8 @@ pub(crate) fn own(core: &Core) -> Vec<Cause> {
     let too_far = Duration::from_millis(core.preset.election_ms().0);
     for node in core.members().into_iter().filter(|node| *node != core.node) {
         let link = core.dialer.links().to(node);
-        let is_avoided = link.stalls() > 0 && core.dialer.detours().to(node).is_some();
-        if (is_avoided || link.stalled(STALL_SHOWN)) && link.answered_on(Way::Direct, SILENCE_MAX) {
+        let shown = if core.dialer.detours().to(node).is_some() { STALLS_KEPT } else { STALL_SHOWN };
+        if link.lost_large_packets(shown) && link.answered_on(Way::Direct, SILENCE_MAX) {
             causes.push(Cause::LargePacketsLostTo(node));
         }
         let both_vote = voters.contains(&node) && voters.contains(&core.node);
