@@ -44,11 +44,13 @@ admin() { on access "sudo timeout 900 selvedge $*"; }
 
 # provision MACHINE VERSION [deb|rpm|tar.gz]
 provision() {
-  local format=${3:-deb}
+  local format=${3:-deb} binary
   boot "$1"
   echo '198.51.100.1 build.internal' >>"$1/root/etc/hosts"
   # A debug build links RocksDB dynamically.
-  ldd "$PROGRAM" | awk '$3 ~ /rocksdb/ { print $3 }' | xargs -r cp -t "$1/root/usr/lib"
+  for binary in ${RELEASED:+"$RELEASED"} "$PROGRAM"; do
+    ldd "$binary" | awk '$3 ~ /^\// && $3 !~ /^(\/usr)?\/lib/ { print $3 }' | xargs -r cp -t "$1/root/usr/lib"
+  done
   cp "releases/$2/selvedge_$2_amd64.$format" "$1/root/package"
   case $format in
   deb) must "$1" 'sudo dpkg --force-unsafe-io --install /package' ;;
@@ -95,6 +97,20 @@ start_cluster() {
 END
 }
 
+# add_servers VERSION: two more brokers, and two connectors.
+add_servers() {
+  local name
+  for name in iad-1 sin-1; do
+    provision $name "$1"
+    expect broker@ admin key create --kind broker
+    must $name "sudo selvedge join $(grep -om 1 'broker@[^ ]*' <<<"$said") --host $name.example.com"
+  done
+  for name in office branch; do
+    provision $name "$1"
+    enrol $name connector office '--allow 198.51.100.1'
+  done
+}
+
 apply() {
   cat >access/root/objects.yaml
   must access 'sudo selvedge apply -f /objects.yaml'
@@ -117,6 +133,19 @@ remote() {
 }
 
 has_access() { eventually 'logged in' remote "$1" 'echo logged in' </dev/null; }
+
+# start_transfer LAPTOP: keeps sending random bytes through one ssh session, which returns them.
+start_transfer() {
+  until [[ -e enough ]]; do head -c 16K /dev/urandom && sleep 0.2; done | tee sent | remote "$1" cat >received &
+  transfer=$!
+  eventually received find received -size +32k
+}
+
+end_transfer() {
+  touch enough
+  wait "$transfer" || fail "ssh was cut"
+  cmp sent received || fail "the transfer is damaged"
+}
 
 # status FILTER: applies a jq filter to `selvedge update`.
 status() { admin update --json | "$TOOLS/jq/run" --raw-output "$1"; }

@@ -5,23 +5,13 @@
 release 1.9.0
 release 1.10.0
 start_cluster 1.9.0
-for name in iad-1 sin-1; do
-  provision $name 1.9.0
-  expect broker@ admin key create --kind broker
-  must $name "sudo selvedge join $(grep -om 1 'broker@[^ ]*' <<<"$said") --host $name.example.com"
-done
-for name in office branch; do
-  provision $name 1.9.0
-  enrol $name connector office '--allow 198.51.100.1'
-done
+add_servers 1.9.0
 for name in laptop desktop; do
   add_laptop $name 1.9.0
   has_access $name
 done
 
-until [[ -e enough ]]; do head -c 16K /dev/urandom && sleep 0.2; done | tee sent | remote desktop cat >received &
-transfer=$!
-eventually received find received -size +32k
+start_transfer desktop
 
 publish 1.10.0
 for name in "${!inits[@]}"; do eventually 1.9.0 shown "$name"; done
@@ -48,9 +38,7 @@ expect .backup find {access,iad-1,sin-1}/root/var/lib/selvedge -name '*.backup' 
 echo "ok   a backup, then one server at a time: $order"
 
 runs desktop client 1.9.0
-touch enough
-wait $transfer || fail "ssh was cut"
-cmp sent received || fail "the transfer is damaged"
+end_transfer
 echo "ok   an ssh session lives through it"
 
 eventually '1.10.0 current' shown desktop
