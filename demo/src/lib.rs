@@ -98,7 +98,7 @@ enum Action {
         /// User, such as `leaver@demo.test`
         user: String,
     },
-    /// Open a shell or run a command as the demo's administrator, or on a demo machine (requires root)
+    /// Open a shell or run a command as the demo's administrator or, with root, on a demo machine
     Shell {
         /// Machine: `here`, `laptop` (runs `client up`), `reports` (behind a gateway), `shop` or `stock` (run agents)
         #[arg(default_value = HERE)]

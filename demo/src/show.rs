@@ -61,7 +61,7 @@ pub fn banner(world: &World, listeners: &[Listener], leader: &str, keep: bool) -
             "explain a denial",
         ),
         ("selvedge demo disable leaver@demo.test".to_owned(), "offboard a user"),
-        (format!("selvedge demo kill {leader} && sleep 4 && selvedge cluster status"), "test failover"),
+        (format!("selvedge demo kill {leader} && sleep 6 && selvedge cluster status"), "test failover"),
         (format!("selvedge demo heal {leader}"), "restart the broker"),
         ("selvedge demo status".to_owned(), "accounts, machines, addresses"),
     ];
