@@ -251,7 +251,8 @@ fn the_namespace_follows_the_machine_and_shares_its_access_with_nobody() {
     ] {
         expect(&mut shell(NOBODY, &format!("! curl -sSfv {arguments} wiki.corp.test")), 0, expected);
     }
-    expect(&mut shell(NOBODY, "! curl -sS localhost:5000"), 0, "reset");
+    // If the reset arrives before curl has looked at its socket, curl reports a failure to connect.
+    expect(&mut shell(NOBODY, "! curl -sS localhost:5000"), 0, "curl: (");
     expect(&mut run(NOBODY, options, "true"), 125, "cannot listen on `127.0.0.1:5000`");
     proxied.go_on();
     assert!(proxied.line().contains("dc sees"));
