@@ -41,7 +41,7 @@ tamper() {
 }
 
 # Tells rpm what the Debian root has.
-echo '{name: base, version: 1.0.0, arch: amd64, provides: [/bin/sh, "libc.so.6(GLIBC_2.28)(64bit)"]}' >base.yaml
+echo '{name: base, version: 1.0.0, arch: amd64, provides: [/bin/sh, tar, "libc.so.6(GLIBC_2.28)(64bit)"]}' >base.yaml
 "$TOOLS/nfpm/run" package --config base.yaml --target base.rpm >/dev/null
 static=http://127.0.0.1:8000
 cp -rs "$PACKAGES" static
