@@ -100,8 +100,10 @@ async function policy(page) {
 /** Finds a live session, explains it, and ends it; the page notices without being loaded again. */
 async function session(page) {
   await open(page, '/sessions?find=remote');
-  const rows = page.locator('tbody tr', { hasText: 'chat' });
-  await rows.first().waitFor({ timeout: 30_000 });
+  // The demo replaces each session after two minutes, so an older one could end by itself.
+  const underAMinute = page.locator('[data-label="Duration"]', { hasText: /^\s*[1-5]?\d s\s*$/ });
+  const rows = page.locator('tbody tr', { hasText: 'chat', has: underAMinute });
+  await rows.first().waitFor({ timeout: 120_000 });
   await page.evaluate(() => { window.isSame = true; });
   const id = await rows.first().getAttribute('id');
   await page.locator(`#${id} a`).click();

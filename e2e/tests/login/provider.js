@@ -2,6 +2,7 @@
 // Usage: provider.js PORT REDIRECT_URI...
 // With ISSUER, it expects a proxy in front that has this URL.
 // GET /control/disable/ID disables a user; GET /control/keys replaces the signing keys.
+// After GET /control/rotate, each refresh token works once, so killing a broker can sign a user out.
 const http = require('node:http');
 const { createPrivateKey, generateKeyPairSync } = require('node:crypto');
 const { Provider } = require('oidc-provider');
@@ -9,6 +10,7 @@ const { Provider } = require('oidc-provider');
 const [port, ...redirectUris] = process.argv.slice(2);
 const issuer = process.env.ISSUER ?? `http://127.0.0.1:${port}`;
 const disabled = new Set();
+let rotates = false;
 
 // Users enter their ID, such as `id-ann`.
 const claims = (id) => {
@@ -32,7 +34,7 @@ function start() {
     claims: { openid: ['sub'], email: ['email', 'email_verified'], profile: ['name', 'preferred_username'], groups: ['groups'] },
     conformIdTokenClaims: false,
     issueRefreshToken: async () => true,
-    rotateRefreshToken: true,
+    rotateRefreshToken: () => rotates,
     pkce: { required: () => true },
     findAccount: async (_, id) => (disabled.has(id) ? undefined : { accountId: id, claims: async () => claims(id) }),
   });
@@ -45,6 +47,7 @@ http.createServer((request, response) => {
   const [, control, action, id] = request.url.split('/');
   if (control !== 'control') return provider.callback()(request, response);
   if (action === 'disable') disabled.add(id);
+  if (action === 'rotate') rotates = true;
   if (action === 'keys') provider = start();
   response.end();
 }).listen(Number(port), '127.0.0.1', () => console.log('ready'));

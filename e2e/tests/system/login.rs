@@ -67,6 +67,7 @@ pub fn open(brokers: usize, more: &str) -> (Shop, Identity, String) {
     let (mut shop, provider) = crate::provider::shop(brokers, more);
     shop.deployment.connector("connector", &["shop.internal"]);
     let identity = Identity::start(provider);
+    identity.control("rotate");
     let contexts = shop.deployment.json(&["context", "list", "--json"]);
     let pin = contexts["contexts"][0]["pin"].as_str().expect("a pin").to_owned();
     (shop, identity, pin)
