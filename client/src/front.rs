@@ -97,7 +97,7 @@ pub async fn connect(
 
 /// Connects stdin and stdout to one session, until both have ended or `hangup` is cancelled: ssh hangs up on its
 /// ProxyCommand when it has finished. Once the application has closed its side, a terminal counts as ended, and other input
-/// that pauses for [`INPUT_WAIT`] resets the session.
+/// that pauses for `INPUT_WAIT` resets the session.
 ///
 /// Reading stdin cannot be interrupted: exit the process afterwards, shutting down the runtime is not enough.
 pub async fn nc(client: &Client, host: &str, port: u16, hangup: CancellationToken) -> Result<(), Error> {

@@ -4,7 +4,7 @@ use crate::Feature;
 use crate::id::Id;
 use crate::rows::{AdminRole, EnrolKind};
 
-/// See [`Body::CreateToken`].
+/// See [`super::Body::CreateToken`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct CreateToken {
     /// Unique name.
@@ -24,7 +24,7 @@ pub struct CreateToken {
     pub sources: Vec<String>,
 }
 
-/// See [`Body::RevokeMade`].
+/// See [`super::Body::RevokeMade`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct RevokeMade {
     /// The token or user.
@@ -32,7 +32,7 @@ pub struct RevokeMade {
     pub maker: Id,
 }
 
-/// See [`Body::AdoptMade`].
+/// See [`super::Body::AdoptMade`].
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct AdoptMade {
     /// The token or user who created the credentials.
@@ -40,7 +40,7 @@ pub struct AdoptMade {
     pub maker: Id,
 }
 
-/// See [`Body::RevokeToken`].
+/// See [`super::Body::RevokeToken`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct RevokeToken {
     /// Token.
@@ -48,7 +48,7 @@ pub struct RevokeToken {
     pub id: Id,
 }
 
-/// See [`Body::PutDirectory`].
+/// See [`super::Body::PutDirectory`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct PutDirectory {
     /// Unique name.
@@ -86,7 +86,7 @@ pub struct CreateEnrolKey {
     pub ephemeral: bool,
 }
 
-/// See [`Body::RevokeEnrolKey`].
+/// See [`super::Body::RevokeEnrolKey`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct RevokeEnrolKey {
     /// Secret.
@@ -154,7 +154,7 @@ impl CertificateIssued {
     }
 }
 
-/// See [`Body::Revoke`].
+/// See [`super::Body::Revoke`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Revoke {
     /// What to revoke.
@@ -162,7 +162,7 @@ pub struct Revoke {
     pub subject: Option<Subject>,
 }
 
-/// See [`Body::MoveConnector`].
+/// See [`super::Body::MoveConnector`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MoveConnector {
     /// Connector.
@@ -173,7 +173,7 @@ pub struct MoveConnector {
     pub group: String,
 }
 
-/// See [`Body::DeleteConnector`].
+/// See [`super::Body::DeleteConnector`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct DeleteConnector {
     /// Connector.
@@ -181,7 +181,7 @@ pub struct DeleteConnector {
     pub connector: Id,
 }
 
-/// See [`Body::DeleteRevoked`].
+/// See [`super::Body::DeleteRevoked`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct DeleteRevoked {
     /// A connector, gateway, agent, portal or workload.

@@ -3,7 +3,7 @@
 use crate::id::Id;
 use crate::rows::{Passkey, Sealed};
 
-/// See [`Body::AddUser`].
+/// See [`super::Body::AddUser`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct AddUser {
     /// `userName`.
@@ -23,7 +23,7 @@ pub struct AddUser {
     pub expires_ms: u64,
 }
 
-/// See [`Body::InviteUsers`].
+/// See [`super::Body::InviteUsers`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct InviteUsers {
     /// Users to create.
@@ -62,7 +62,7 @@ pub struct Invite {
     pub by_mail: bool,
 }
 
-/// See [`Body::RecordMail`]. Invitations are named by the SHA-256 of their secrets.
+/// See [`super::Body::RecordMail`]. Invitations are named by the SHA-256 of their secrets.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct RecordMail {
     /// Invitations that the mail server has accepted.
@@ -73,7 +73,7 @@ pub struct RecordMail {
     pub undeliverable: Vec<Vec<u8>>,
 }
 
-/// See [`Body::ChangeUser`].
+/// See [`super::Body::ChangeUser`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ChangeUser {
     /// User.
@@ -132,7 +132,7 @@ pub struct GroupChanges {
     pub remove: Vec<String>,
 }
 
-/// See [`Body::AcceptInvitation`].
+/// See [`super::Body::AcceptInvitation`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct AcceptInvitation {
     /// SHA-256 of the invitation's secret.
@@ -160,7 +160,7 @@ pub struct LocalUser {
     pub generation: u64,
 }
 
-/// See [`Body::UseAccount`].
+/// See [`super::Body::UseAccount`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct UseAccount {
     /// Whose account it is.
@@ -174,7 +174,7 @@ pub struct UseAccount {
     pub passkey: u32,
 }
 
-/// See [`Body::ChangePassword`].
+/// See [`super::Body::ChangePassword`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ChangePassword {
     /// Whose password it is.
@@ -188,7 +188,7 @@ pub struct ChangePassword {
     pub recovered_by: Option<String>,
 }
 
-/// See [`Body::ChangePasskeys`].
+/// See [`super::Body::ChangePasskeys`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ChangePasskeys {
     /// What to change.

@@ -2,7 +2,7 @@
 
 use crate::id::Id;
 
-/// See [`Body::AssignAddress`](super::Body::AssignAddress).
+/// See [`super::Body::AssignAddress`](super::Body::AssignAddress).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct AssignAddress {
     /// Canonical host name, which the principal may reach.

@@ -3,7 +3,7 @@
 use crate::id::Id;
 use crate::rows::Mode;
 
-/// See [`Body::SetMode`](super::Body::SetMode).
+/// See [`super::Body::SetMode`](super::Body::SetMode).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct SetMode {
     /// An agent, a site or a policy.
@@ -17,7 +17,7 @@ pub struct SetMode {
     pub trial_ms: u64,
 }
 
-/// See [`Body::ConfirmMode`](super::Body::ConfirmMode).
+/// See [`super::Body::ConfirmMode`](super::Body::ConfirmMode).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ConfirmMode {
     /// An agent, a site or a policy.

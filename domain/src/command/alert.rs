@@ -2,7 +2,7 @@
 
 use crate::rows::OpenAlert;
 
-/// See [`Body::RecordAlerts`](super::Body::RecordAlerts).
+/// See [`super::Body::RecordAlerts`](super::Body::RecordAlerts).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct RecordAlerts {
     /// Problems that were reported.

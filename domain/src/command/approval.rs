@@ -2,7 +2,7 @@
 
 use crate::id::Id;
 
-/// See [`Body::RequestAccess`](super::Body::RequestAccess).
+/// See [`super::Body::RequestAccess`](super::Body::RequestAccess).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct RequestAccess {
     /// User.
@@ -22,7 +22,7 @@ pub struct RequestAccess {
     pub life_ms: u64,
 }
 
-/// See [`Body::AnswerAccess`](super::Body::AnswerAccess).
+/// See [`super::Body::AnswerAccess`](super::Body::AnswerAccess).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct AnswerAccess {
     /// Request.

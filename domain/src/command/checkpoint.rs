@@ -1,6 +1,6 @@
 //! Checkpoints, by which brokers detect that the cluster was rolled back.
 
-/// See [`Body::PutCheckpointKey`].
+/// See [`super::Body::PutCheckpointKey`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct PutCheckpointKey {
     /// Ed25519 public key, 32 bytes.
@@ -8,7 +8,7 @@ pub struct PutCheckpointKey {
     pub public_key: Vec<u8>,
 }
 
-/// See [`Body::ReportRollback`].
+/// See [`super::Body::ReportRollback`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ReportRollback {
     /// Node ID of the broker that signed a checkpoint of the lost history.

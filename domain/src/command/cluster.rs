@@ -32,7 +32,7 @@ pub struct InitCluster {
     pub version: u32,
 }
 
-/// See [`Body::RaiseMinVersion`].
+/// See [`super::Body::RaiseMinVersion`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct RaiseMinVersion {
     /// The new version.
@@ -40,7 +40,7 @@ pub struct RaiseMinVersion {
     pub version: u32,
 }
 
-/// See [`Body::RegisterClient`].
+/// See [`super::Body::RegisterClient`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct RegisterClient {
     /// Boot counter of the broker.
@@ -77,7 +77,7 @@ pub struct PutBroker {
     pub roles: Vec<i32>,
 }
 
-/// See [`Body::RemoveBroker`].
+/// See [`super::Body::RemoveBroker`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct RemoveBroker {
     /// Node ID.
@@ -85,7 +85,7 @@ pub struct RemoveBroker {
     pub node: u64,
 }
 
-/// See [`Body::DrainBroker`].
+/// See [`super::Body::DrainBroker`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct DrainBroker {
     /// Node ID.
@@ -99,7 +99,7 @@ pub struct DrainBroker {
     pub within_ms: u64,
 }
 
-/// See [`Body::PutSettings`].
+/// See [`super::Body::PutSettings`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct PutSettings {
     /// Freshness lease, in milliseconds.
@@ -110,7 +110,7 @@ pub struct PutSettings {
     pub hold_ms: u64,
 }
 
-/// See [`Body::SetAutopilot`].
+/// See [`super::Body::SetAutopilot`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct SetAutopilot {
     /// The wanted number of voters; 0 turns it off.
@@ -121,7 +121,7 @@ pub struct SetAutopilot {
     pub leader_region: String,
 }
 
-/// See [`Body::SetLimit`].
+/// See [`super::Body::SetLimit`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct SetLimit {
     /// `Limit`.
@@ -132,7 +132,7 @@ pub struct SetLimit {
     pub value: u64,
 }
 
-/// See [`Body::SetTime`].
+/// See [`super::Body::SetTime`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct SetTime {
     /// New cluster time, in milliseconds since the Unix epoch.

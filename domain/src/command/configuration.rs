@@ -167,7 +167,7 @@ impl From<spec::Key> for ApplyDelete {
     }
 }
 
-/// See [`Body::AddServerKey`](super::Body::AddServerKey).
+/// See [`super::Body::AddServerKey`](super::Body::AddServerKey).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct AddServerKey {
     /// Its ID, its time and whether it signs are ignored.

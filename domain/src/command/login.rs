@@ -93,7 +93,7 @@ pub struct NewDevice {
     pub by_code: bool,
 }
 
-/// See [`Body::LogOut`].
+/// See [`super::Body::LogOut`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LogOut {
     /// Login.
@@ -115,7 +115,7 @@ pub struct ProviderLogout {
     pub user: Option<Id>,
 }
 
-/// See [`Body::SignOutUser`].
+/// See [`super::Body::SignOutUser`].
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct SignOutUser {
     /// User.
@@ -151,7 +151,7 @@ pub struct ConfirmedLogin {
     pub name: String,
 }
 
-/// See [`Body::AskLoginCode`].
+/// See [`super::Body::AskLoginCode`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct AskLoginCode {
     /// SHA-256 of the code.
@@ -162,7 +162,7 @@ pub struct AskLoginCode {
     pub request: Sealed,
 }
 
-/// See [`Body::AnswerLoginCode`].
+/// See [`super::Body::AnswerLoginCode`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct AnswerLoginCode {
     /// SHA-256 of the code.
@@ -173,7 +173,7 @@ pub struct AnswerLoginCode {
     pub answer: Sealed,
 }
 
-/// See [`Body::SetGroupRole`].
+/// See [`super::Body::SetGroupRole`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct SetGroupRole {
     /// Group.
@@ -184,7 +184,7 @@ pub struct SetGroupRole {
     pub role: i32,
 }
 
-/// See [`Body::Disable`].
+/// See [`super::Body::Disable`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Disable {
     /// What to disable or enable.

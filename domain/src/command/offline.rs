@@ -2,7 +2,7 @@
 
 use crate::id::Id;
 
-/// See [`Body::GrantOffline`](super::Body::GrantOffline).
+/// See [`super::Body::GrantOffline`](super::Body::GrantOffline).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct GrantOffline {
     /// Each gets a grant for every application of its group that has `offline_for`.

@@ -22,7 +22,7 @@ pub struct UserFields {
     pub attributes: String,
 }
 
-/// See [`Body::ReplaceUser`].
+/// See [`super::Body::ReplaceUser`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ReplaceUser {
     /// User.
@@ -36,7 +36,7 @@ pub struct ReplaceUser {
     pub fields: UserFields,
 }
 
-/// See [`Body::DeleteUser`].
+/// See [`super::Body::DeleteUser`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct DeleteUser {
     /// User.
@@ -95,7 +95,7 @@ pub struct GroupMembers {
     pub ids: Vec<Id>,
 }
 
-/// See [`Body::DeleteGroup`].
+/// See [`super::Body::DeleteGroup`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct DeleteGroup {
     /// Group.

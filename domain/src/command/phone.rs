@@ -3,7 +3,7 @@
 use crate::id::Id;
 use crate::rows::Sealed;
 
-/// See [`Body::SetPhoneAccess`](super::Body::SetPhoneAccess).
+/// See [`super::Body::SetPhoneAccess`](super::Body::SetPhoneAccess).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct SetPhoneAccess {
     /// The portal group.
@@ -32,7 +32,7 @@ pub struct SetPhoneAccess {
     pub replace_key: bool,
 }
 
-/// See [`Body::SetPhoneKey`](super::Body::SetPhoneKey).
+/// See [`super::Body::SetPhoneKey`](super::Body::SetPhoneKey).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct SetPhoneKey {
     /// The portal group.
@@ -66,7 +66,7 @@ pub struct NewPhone {
     pub networks: Vec<String>,
 }
 
-/// See [`Body::AddPhone`](super::Body::AddPhone).
+/// See [`super::Body::AddPhone`](super::Body::AddPhone).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct AddPhone {
     /// The only user who can sign in on the phone.

@@ -2,7 +2,7 @@
 
 use crate::id::Id;
 
-/// See [`Body::PublishSigningKey`](super::Body::PublishSigningKey).
+/// See [`super::Body::PublishSigningKey`](super::Body::PublishSigningKey).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct PublishSigningKey {
     /// The portal.
@@ -13,7 +13,7 @@ pub struct PublishSigningKey {
     pub key: Vec<u8>,
 }
 
-/// See [`Body::ShareChallenge`](super::Body::ShareChallenge).
+/// See [`super::Body::ShareChallenge`](super::Body::ShareChallenge).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ShareChallenge {
     /// The portal that orders.
@@ -30,7 +30,7 @@ pub struct ShareChallenge {
     pub life_ms: u64,
 }
 
-/// See [`Body::CreatePortalToken`](super::Body::CreatePortalToken).
+/// See [`super::Body::CreatePortalToken`](super::Body::CreatePortalToken).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct CreatePortalToken {
     /// Name of the web application.
@@ -53,7 +53,7 @@ pub struct CreatePortalToken {
     pub secret_sha256: Vec<u8>,
 }
 
-/// See [`Body::RevokePortalToken`](super::Body::RevokePortalToken).
+/// See [`super::Body::RevokePortalToken`](super::Body::RevokePortalToken).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct RevokePortalToken {
     /// The token.

@@ -2,7 +2,7 @@
 
 use crate::id::Id;
 
-/// See [`Body::Availability`].
+/// See [`super::Body::Availability`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct AvailabilityChanges {
     /// One entry per connector.
@@ -27,7 +27,7 @@ pub struct AvailabilityChange {
     pub down: Vec<String>,
 }
 
-/// See [`Body::MoveCursors`].
+/// See [`super::Body::MoveCursors`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MoveCursors {
     /// One entry per receiver and stream.
@@ -53,7 +53,7 @@ pub struct CursorMove {
     pub next_seq: u64,
 }
 
-/// See [`Body::CompactJournal`].
+/// See [`super::Body::CompactJournal`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct CompactJournal {
     /// Last sequence number to delete.
@@ -61,7 +61,7 @@ pub struct CompactJournal {
     pub upto_seq: u64,
 }
 
-/// See [`Body::KeepJournal`].
+/// See [`super::Body::KeepJournal`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct KeepJournal {
     /// New retention period, in milliseconds.
@@ -69,7 +69,7 @@ pub struct KeepJournal {
     pub keep_ms: u64,
 }
 
-/// See [`Body::Forget`].
+/// See [`super::Body::Forget`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Forget {
     /// Rows to delete.

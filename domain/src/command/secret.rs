@@ -2,7 +2,7 @@
 
 use crate::rows::{KeyShare, Sealed, Secret, SecretScope};
 
-/// See [`Body::PutSealingKey`].
+/// See [`super::Body::PutSealingKey`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct PutSealingKey {
     /// HPKE public key (X25519) of the proposer.
@@ -10,7 +10,7 @@ pub struct PutSealingKey {
     pub public_key: Vec<u8>,
 }
 
-/// See [`Body::AddSecretKey`].
+/// See [`super::Body::AddSecretKey`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct AddSecretKey {
     /// `SecretScope`.
@@ -24,7 +24,7 @@ pub struct AddSecretKey {
     pub shares: Vec<KeyShare>,
 }
 
-/// See [`Body::ShareSecretKey`].
+/// See [`super::Body::ShareSecretKey`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ShareSecretKey {
     /// `SecretScope`.
@@ -38,7 +38,7 @@ pub struct ShareSecretKey {
     pub shares: Vec<KeyShare>,
 }
 
-/// See [`Body::ResealSecrets`].
+/// See [`super::Body::ResealSecrets`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ResealSecrets {
     /// Secrets to replace.

@@ -1,6 +1,6 @@
 //! Sessions.
 
-/// See [`Body::CutSessions`](super::Body::CutSessions).
+/// See [`super::Body::CutSessions`](super::Body::CutSessions).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct CutSessions {
     /// Their IDs, 16 bytes each.

@@ -2,7 +2,7 @@
 
 use crate::rows::Sighting;
 
-/// See [`Body::RecordSightings`](super::Body::RecordSightings).
+/// See [`super::Body::RecordSightings`](super::Body::RecordSightings).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct RecordSightings {
     /// Those of deleted devices, and those that add nothing, are skipped.

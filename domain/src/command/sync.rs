@@ -2,7 +2,7 @@
 
 use crate::id::Id;
 
-/// See [`Body::ChangeSync`](super::Body::ChangeSync).
+/// See [`super::Body::ChangeSync`](super::Body::ChangeSync).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ChangeSync {
     /// The directory.

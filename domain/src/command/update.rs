@@ -3,7 +3,7 @@
 use crate::id::Id;
 use crate::rows::{Canaries, Soak, UpdateGroup, UpdateMachine};
 
-/// See [`Body::ChangeUpdates`](super::Body::ChangeUpdates).
+/// See [`super::Body::ChangeUpdates`](super::Body::ChangeUpdates).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ChangeUpdates {
     /// The groups to change; all if empty.
@@ -70,7 +70,7 @@ pub struct ResumeUpdates {
     pub skip: Vec<UpdateMachine>,
 }
 
-/// See [`Body::AdvanceUpdate`](super::Body::AdvanceUpdate).
+/// See [`super::Body::AdvanceUpdate`](super::Body::AdvanceUpdate).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct AdvanceUpdate {
     /// The group.

@@ -2,7 +2,7 @@
 
 use super::SealedField;
 
-/// See [`Body::OrderCertificate`].
+/// See [`super::Body::OrderCertificate`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct OrderCertificate {
     /// The host name.

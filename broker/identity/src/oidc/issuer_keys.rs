@@ -1,6 +1,6 @@
 //! The keys that verify logout tokens and the tokens of join rules: written in the rule, or fetched by discovery.
 //!
-//! **Invariant:** anybody can present a token, so an issuer is asked at most once in [`PAUSE`], whatever arrives.
+//! **Invariant:** anybody can present a token, so an issuer is asked at most once in `PAUSE`, whatever arrives.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -73,6 +73,7 @@ pub enum Ca {
 
 impl Ca {
     /// Finalises the upgrade to the first cluster version that can rotate its CA, if the cluster is below it.
+    #[cfg(feature = "broker")]
     pub async fn finalise(&mut self) -> anyhow::Result<()> {
         const VERSION: u32 = 4;
         match self {
@@ -85,7 +86,6 @@ impl Ca {
                     warn(format_args!("finalised the upgrade to cluster version {VERSION}, which a rotation needs"));
                 }
             }
-            #[cfg(feature = "broker")]
             Self::Local { finalise, .. } => *finalise = true,
         }
         Ok(())
