@@ -10,6 +10,8 @@ use crate::organisation::Size;
 
 /// The brokers' `audit.max_size`.
 pub const AUDIT_MIB: u64 = 8;
+/// The cluster's `history_mib`.
+pub const HISTORY_MIB: u64 = 32;
 
 /// Bytes by directory, and in `state` by kind of file.
 #[derive(Default)]
@@ -72,16 +74,19 @@ fn part_of(file: &str) -> &str {
 fn bound_mib(part: &str, size: Size, minutes: u64) -> u64 {
     // Several versions of each row, until they are compacted.
     let state_mib = 4 * size.users as u64 / 1_000;
+    // Four flushed files wait for a compaction, which writes the kept history again before it deletes them.
+    let tables_mib = state_mib + 4 * 32 + 2 * (HISTORY_MIB + HISTORY_MIB / 16);
     match part {
         "ballast" | "state/*.log" => 256,
         // Before and after the last snapshot, a partly purged file, and the wait for the next snapshot.
         "log" => 256 + 256 + 64 + 32,
         // A partly expired file, a minute of load, and at first the creation of the organisation.
         "state/events" => 64 + 32 + state_mib,
-        "state/*.sst" => state_mib,
+        "state/*.sst" => tables_mib,
         // The next one is made before the last one is deleted.
-        "snapshots" => 2 * state_mib,
-        "audit" | "audit-index" => AUDIT_MIB,
+        "snapshots" => 2 * tables_mib,
+        // Files are measured one by one, while some grow and others are deleted.
+        "audit" | "audit-index" => AUDIT_MIB + 1,
         // Trimmed every ten seconds.
         "audit-copies" => 2 * AUDIT_MIB,
         // Changes stay in the charts for longer than any soak.

@@ -1,6 +1,6 @@
 //! Keeps up churn for a long time, and checks that brokers stop growing.
 //!
-//! Journals are given short limits, and the Raft log large entries, so that all are full within half an hour.
+//! Journals and the history are given short limits, and the Raft log large entries, so that all are full within half an hour.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::api::Api;
 use crate::crowd::{Application, Process};
-use crate::disk::{AUDIT_MIB, Usage};
+use crate::disk::{AUDIT_MIB, HISTORY_MIB, Usage};
 use crate::generator::{Order, PATIENCE, Share};
 use crate::measure::{Figures, during};
 use crate::organisation::{Organisation, Size};
@@ -36,6 +36,7 @@ pub fn settings() -> Vec<(String, String)> {
 
 pub async fn run(deployment: &Deployment, api: &Api, size: Size, minutes: u64) -> anyhow::Result<Figures> {
     api.send(0, Method::PUT, "/api/v1/cluster/settings", json!({ "journal_keep_ms": 60_000 })).await?;
+    api.send(0, Method::PUT, "/api/v1/cluster/limits", json!({ "limit": "history_mib", "value": HISTORY_MIB })).await?;
     let application = Application::start().await?;
     let organisation = Organisation::create(deployment, api, size, application.port).await?;
     let share = Share { size, states: organisation.states(), port: application.port, connectors: 0..0, clients: 0..0 };
