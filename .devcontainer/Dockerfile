@@ -1,4 +1,4 @@
-FROM --platform=linux/amd64 rust:1.95-bookworm
+FROM --platform=linux/amd64 rust:1.100-bookworm
 
 RUN apt-get update \
  && apt-get install --yes --no-install-recommends iproute2 libclang-dev procps python3-venv \

@@ -49,7 +49,7 @@ fi
 
 rust_wanted="$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' "$root/Cargo.toml")"
 
-# at_least 1.95 1.95.0: succeeds if the second version is the same as the first or newer.
+# at_least 1.100 1.100.1: succeeds if the second version is the same as the first or newer.
 at_least() {
   [[ "$(printf '%s\n%s\n' "$1" "$2" | sort -V | head -n 1)" == "$1" ]]
 }

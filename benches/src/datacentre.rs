@@ -11,7 +11,7 @@ use std::sync::Arc;
 use anyhow::ensure;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use selvedge_domain::agent::{
     End, Flow, Judge, Party, Peer, PeerListener, Program, Protocol, Rules, Side, SiteRules, Verdict, suggest,
 };

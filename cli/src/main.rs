@@ -24,7 +24,7 @@ use selvedge_client::terminal::{FAILED, NO, context, duration, shutdown, telemet
 
 /// Chosen for brokers, which keep millions of small rows that are allocated on one thread and freed on another.
 #[global_allocator]
-static ALLOCATOR: allocator::Allocator = allocator::Allocator;
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The commit of this build, from `scripts/env.sh`.
 const COMMIT: Option<&str> = option_env!("SELVEDGE_COMMIT");

@@ -60,7 +60,7 @@ impl Upstream {
 
     /// Must be polled after the future that moves the bytes, and only while the connection is open.
     pub(super) async fn watch(upstream: Option<&Self>, role: &Role, counts: &Counts) -> Infallible {
-        let Some(upstream) = upstream else { return std::future::pending().await };
+        let Some(upstream) = upstream else { std::future::pending().await };
         loop {
             sleep(LOOK_INTERVAL).await;
             if counts.forth.load(Ordering::Relaxed) == 0 {

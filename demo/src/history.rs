@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Context as _;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use selvedge_api::activity::Mark;
 use selvedge_api::machines::{ConnectorList, WorkloadList};
 use selvedge_broker_audit::totals::{self, Counts, DIR, SLOT_MS, Store, Tally};

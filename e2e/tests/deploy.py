@@ -172,7 +172,8 @@ def load_terraform(role):
     directory = DEPLOY / "aws/terraform" / STACKS[role]
     where, paths = relative(directory), sorted(directory.glob("*.tf"))
     text = "\n".join(path.read_text() for path in paths)
-    documents = [hcl2.loads(path.read_text()) for path in paths]
+    plain = hcl2.SerializationOptions(with_comments=False, explicit_blocks=False, strip_string_quotes=True)
+    documents = [hcl2.loads(path.read_text(), serialization_options=plain) for path in paths]
 
     def blocks(kind):
         return [item for document in documents for block in document.get(kind, []) for item in block.items()]

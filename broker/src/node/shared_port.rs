@@ -146,8 +146,10 @@ mod tests {
     use super::*;
 
     fn hello(name: &str, alpn: &[&[u8]]) -> Vec<u8> {
-        selvedge_proto::tls::install_provider();
-        let config = rustls::ClientConfig::builder().with_root_certificates(rustls::RootCertStore::empty());
+        let config = rustls::ClientConfig::builder_with_provider(selvedge_proto::tls::provider().clone())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(rustls::RootCertStore::empty());
         let mut config = config.with_no_client_auth();
         config.alpn_protocols = alpn.iter().map(|entry| entry.to_vec()).collect();
         let mut client = rustls::ClientConnection::new(Arc::new(config), name.to_owned().try_into().unwrap()).unwrap();

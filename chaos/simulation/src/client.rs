@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use selvedge_cluster::{Cluster, Error, Frame, ProposeError};
 use selvedge_domain::command::{CreateToken, RemoveBroker, ReplaceUser};

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rand::Rng as _;
+use rand::RngExt as _;
 use selvedge_cluster::{Blocking, Cluster, Fatal, LogLimits, Options, Preset, ProposeError};
 use selvedge_domain::command::{InitCluster, PutBroker, PutDirectory, UserFields};
 use selvedge_domain::rows::{BrokerRole, Directory, Token};

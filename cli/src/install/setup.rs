@@ -128,8 +128,8 @@ pub(crate) async fn setup(args: Setup) -> anyhow::Result<ExitCode> {
         acme_directory: args.acme.clone().or(usual_authority).filter(|_| !args.no_acme),
     };
     // An earlier run may have given the broker a name of its own.
-    let own_name = Some(&*host)
-        .filter(|_| args.host.is_some() || args.place.port.is_some() || !Service::of(Kind::Broker).config().exists());
+    let own_name = (args.host.is_some() || args.place.port.is_some() || !Service::of(Kind::Broker).config().exists())
+        .then_some(&*host);
     let config = broker::prepare(&mut files, own_name, &args.place, &args.certificate, site).await?;
     let ordered_at = config.acme.as_ref().map(|acme| &acme.directory);
     let wanted_at =

@@ -32,7 +32,7 @@ pub fn parse_past(text: &str) -> Result<u64, String> {
     }
     // `Date` ignores a time after it.
     let date = (text.len() == "2026-01-31".len()).then(|| text.parse::<Date>().ok()).flatten();
-    let midnight = date.and_then(|date| Some(date.to_zoned(TimeZone::UTC).ok()?.timestamp()));
+    let midnight = date.and_then(|date| Some(date.to_zoned_datetime(TimeZone::UTC).ok()?.timestamp()));
     let time = text.parse::<Timestamp>().ok().or(midnight);
     time.and_then(|time| u64::try_from(time.as_millisecond()).ok()).ok_or_else(|| {
         format!("`{text}` is not a valid time: expected `7d`, `2026-01-31` or `2026-01-31T08:00:00Z`, for example")

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use selvedge_domain::command::{PutBroker, SetAutopilot};
 use selvedge_domain::{Asker, Body};
 use tempfile::TempDir;

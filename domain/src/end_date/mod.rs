@@ -31,7 +31,8 @@ pub struct Invalid(String);
 
 /// Reads a time with an offset, or a day, which lasts until its end in UTC. Needs no time zone database.
 pub fn parse(text: &str) -> Result<u64, Invalid> {
-    let end_of_day = || Some(text.parse::<Date>().ok()?.tomorrow().ok()?.to_zoned(TimeZone::UTC).ok()?.timestamp());
+    let end_of_day =
+        || Some(text.parse::<Date>().ok()?.tomorrow().ok()?.to_zoned_datetime(TimeZone::UTC).ok()?.timestamp());
     let at = if text.len() == "2030-03-31".len() { end_of_day() } else { text.parse::<Timestamp>().ok() };
     let at_ms = at.and_then(|at| u64::try_from(at.as_millisecond()).ok());
     at_ms.filter(|at_ms| *at_ms != 0).ok_or_else(|| Invalid(text.chars().take(64).collect()))

@@ -14,7 +14,8 @@ pub(super) fn is_zone(name: &str) -> bool {
 
 /// `time` (8:30 is 830) and `weekday` (1 is Monday) in a time zone; `None` if there is no such zone.
 pub(super) fn local(now_ms: u64, zone: &str) -> Option<RestrictedExpression> {
-    let now = Timestamp::from_millisecond(i64::try_from(now_ms).ok()?).ok()?.to_zoned(TimeZone::get(zone).ok()?);
+    let now =
+        Timestamp::from_millisecond(i64::try_from(now_ms).ok()?).ok()?.to_zoned_datetime(TimeZone::get(zone).ok()?);
     let time = i64::from(now.hour()) * 100 + i64::from(now.minute());
     let weekday = i64::from(now.weekday().to_monday_one_offset());
     let fields = [("time", time), ("weekday", weekday)];

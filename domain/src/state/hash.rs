@@ -43,8 +43,8 @@ impl StateHash {
     /// Little-endian bytes.
     pub fn to_array(self) -> [u8; 32] {
         let mut bytes = [0; 32];
-        for (chunk, limb) in bytes.chunks_exact_mut(8).zip(self.0) {
-            chunk.copy_from_slice(&limb.to_le_bytes());
+        for (chunk, limb) in bytes.as_chunks_mut().0.iter_mut().zip(self.0) {
+            *chunk = limb.to_le_bytes();
         }
         bytes
     }
@@ -53,8 +53,8 @@ impl StateHash {
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let bytes: [u8; 32] = bytes.try_into().ok()?;
         let mut limbs = [0; 4];
-        for (limb, chunk) in limbs.iter_mut().zip(bytes.chunks_exact(8)) {
-            *limb = u64::from_le_bytes(chunk.try_into().ok()?);
+        for (limb, chunk) in limbs.iter_mut().zip(bytes.as_chunks().0) {
+            *limb = u64::from_le_bytes(*chunk);
         }
         Some(Self(limbs))
     }
@@ -101,8 +101,8 @@ impl Known {
 fn row_hash(table: u8, key: &[u8], value: &[u8]) -> RowHash {
     let digest = sha256(&[&[table], &(key.len() as u64).to_be_bytes(), key, value]);
     let mut limbs = [0; 4];
-    for (limb, chunk) in limbs.iter_mut().zip(digest.chunks_exact(8)) {
-        *limb = u64::from_le_bytes(chunk.try_into().expect("chunks have eight bytes"));
+    for (limb, chunk) in limbs.iter_mut().zip(digest.as_chunks().0) {
+        *limb = u64::from_le_bytes(*chunk);
     }
     limbs
 }

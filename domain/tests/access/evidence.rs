@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt as _, SeedableRng};
 use selvedge_domain::command::*;
 use selvedge_domain::decide::{BeginEpoch, Beyond};
 use selvedge_domain::name::Host;

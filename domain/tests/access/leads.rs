@@ -1,7 +1,7 @@
 //! A team lead's changes, among the steps of everybody else.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt as _, SeedableRng};
 use selvedge_domain::{Body, testing};
 
 use crate::lifecycle::Allowed;

@@ -1,6 +1,6 @@
 //! Steps about phones, and the limits that every phone must stay within.
 
-use rand::Rng;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use selvedge_domain::command::{AddPhone, CreateEnrolKey, Enrol, NewPhone, Revoke, SetPhoneAccess, Subject};
 use selvedge_domain::credential::CredentialKind;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt as _, SeedableRng};
 use selvedge_domain::command::*;
 use selvedge_domain::decide::{BeginEpoch, Beyond};
 use selvedge_domain::name::Host;

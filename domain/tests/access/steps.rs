@@ -1,7 +1,7 @@
 //! What can happen to a cluster, with so few names that they collide.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt as _, SeedableRng};
 use selvedge_domain::rows::{AdminRole, EnrolKind};
 use selvedge_domain::spec::Kind;
 

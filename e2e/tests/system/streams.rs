@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
-use rand::{Rng as _, RngCore as _, SeedableRng as _};
+use rand::{Rng as _, RngExt as _, SeedableRng as _};
 use selvedge_e2e::network::{addresses, internet, is_inside};
 use selvedge_e2e::shop::Shop;
 use selvedge_e2e::{DEADLINE, is_long, said, text, wait};

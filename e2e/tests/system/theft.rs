@@ -206,7 +206,11 @@ fn forward(machine: &str, address: SocketAddr) {
 fn wait_for_refusals(edge: &TcpListener, stolen: &Identity, mut sources: BTreeSet<String>) {
     tls::install_provider();
     let resolver = Arc::new(rustls::sign::SingleCertAndKey::from(stolen.certified_key()));
-    let mut config = rustls::ServerConfig::builder().with_no_client_auth().with_cert_resolver(resolver);
+    let mut config = rustls::ServerConfig::builder_with_provider(tls::provider().clone())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_cert_resolver(resolver);
     config.alpn_protocols = vec![tls::CONTROL_ALPN.to_vec()];
     let config = Arc::new(config);
     edge.set_nonblocking(true).expect("a socket");

@@ -68,7 +68,7 @@ impl Issuer {
                 _ if request.header("authorization") != Some(&format!("Bearer {RUNNER_TOKEN}")) => {
                     return (401, String::new());
                 }
-                _ if failing.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok() => {
+                _ if failing.try_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok() => {
                     return (503, "upstream connect error".to_owned());
                 }
                 (_, Some(audience)) => {

@@ -94,8 +94,10 @@ mod tests {
 
     #[test]
     fn a_client_hello_has_its_name_only_once_it_is_complete() {
-        selvedge_proto::tls::install_provider();
-        let config = rustls::ClientConfig::builder().with_root_certificates(rustls::RootCertStore::empty());
+        let config = rustls::ClientConfig::builder_with_provider(selvedge_proto::tls::provider().clone())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(rustls::RootCertStore::empty());
         let name = "api.example".try_into().unwrap();
         let mut hello = Vec::new();
         rustls::ClientConnection::new(config.with_no_client_auth().into(), name)

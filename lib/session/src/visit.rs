@@ -50,7 +50,7 @@ impl Client {
         let (own, mut avoid, mut pauses_ms) = (self.own()?, None, PAUSES_MS.into_iter());
         loop {
             let link = own.link("", 0, avoid).await?;
-            avoid = Some(link.broker.node).filter(|_| own.links.usable().len() > 1);
+            avoid = (own.links.usable().len() > 1).then_some(link.broker.node);
             let outcome = match self.ask_in_turn(link, visit.clone()).await? {
                 Ok(Answer::Visit(answer)) if answer.unsure => {
                     Err(Error::Detached("the broker is overloaded or disconnected from the cluster".to_owned()))

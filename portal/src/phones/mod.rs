@@ -84,7 +84,7 @@ fn phone_settings(settings: &Option<PortalSettings>) -> Option<&PhoneSettings> {
 }
 
 async fn serve(portal: &Arc<Portal>, settings: Option<&PhoneSettings>) -> Infallible {
-    let Some(settings) = settings else { return std::future::pending().await };
+    let Some(settings) = settings else { std::future::pending().await };
     let began = Instant::now();
     let server = loop {
         match start(portal, settings) {

@@ -93,17 +93,19 @@ impl Socket {
     }
 
     /// Sends consecutive datagrams of one size; the last may be shorter. Network errors count as packet loss.
-    pub(super) async fn send(&self, route: Route, datagrams: &[u8], datagram_bytes: usize) -> io::Result<()> {
+    pub(super) async fn send(&self, route: Route, datagrams: &[u8], datagram_bytes: usize) {
         let batch = route.transmit(datagrams, Some(datagram_bytes));
         let sent = self.io.async_io(Interest::WRITABLE, || self.state.try_send((&self.io).into(), &batch)).await;
         if sent.is_err() {
             // The kernel refuses a batch of datagrams that exceed the MTU, but fragments single ones.
             for datagram in datagrams.chunks(datagram_bytes) {
                 let single = route.transmit(datagram, None);
-                self.io.async_io(Interest::WRITABLE, || self.state.send((&self.io).into(), &single)).await?;
+                let sent = self.io.async_io(Interest::WRITABLE, || self.state.try_send((&self.io).into(), &single));
+                if let Err(error) = sent.await {
+                    tracing::debug!(%error, "cannot send to a phone");
+                }
             }
         }
-        Ok(())
     }
 
     /// Sends a handshake message or keep-alive unless the socket is full. WireGuard repeats these.

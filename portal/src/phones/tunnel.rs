@@ -181,7 +181,7 @@ impl Tunnel {
     pub(super) async fn send(self: &Arc<Self>, packets: &mut VecDeque<Vec<u8>>) -> io::Result<()> {
         while !self.closed.is_cancelled() {
             let Some(batch) = self.encrypt(packets) else { return Ok(()) };
-            self.interface.socket.send(batch.route, &batch.datagrams, batch.datagram_bytes).await?;
+            self.interface.socket.send(batch.route, &batch.datagrams, batch.datagram_bytes).await;
         }
         packets.clear();
         Err(io::ErrorKind::NotConnected.into())

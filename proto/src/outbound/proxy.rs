@@ -56,12 +56,12 @@ impl Proxy {
 
     /// The proxy at `url`, unless `NO_PROXY` exempts `address`.
     pub(super) fn from_setting(url: &str, address: &str) -> Option<Self> {
-        if Self::by(&Matcher::builder().https(url).build(), address).is_none() {
+        if Self::by(&Matcher::builder().https(url).build_lossy(), address).is_none() {
             // Not quoted: it may contain a password.
             tracing::warn!("ignoring the proxy in this machine's settings: expected `http://HOST:PORT`");
         }
         let exempt = std::env::var("NO_PROXY").or_else(|_| std::env::var("no_proxy")).unwrap_or_default();
-        Self::by(&Matcher::builder().https(url).no(exempt).build(), address)
+        Self::by(&Matcher::builder().https(url).no(exempt).build_lossy(), address)
     }
 
     /// Keeps this process from dialling through the proxy that it runs itself.
@@ -167,7 +167,7 @@ mod tests {
     #[test]
     fn exempt_hosts_and_this_machine_have_no_proxy_and_the_password_is_never_shown() {
         let matcher =
-            Matcher::builder().https("http://ann:p%40ss@proxy.test:3128").no(".corp.test, 10.0.0.0/8").build();
+            Matcher::builder().https("http://ann:p%40ss@proxy.test:3128").no(".corp.test, 10.0.0.0/8").build_lossy();
         for exempt in ["b.corp.test:443", "10.1.2.3:443", "127.0.0.1:443", "[::1]:443", "localhost:443"] {
             assert_eq!(Proxy::by(&matcher, exempt), None, "{exempt}");
         }
@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn a_refusal_names_its_cause() {
-        let proxy = Proxy::by(&Matcher::builder().https("proxy.test:3128").build(), "b.test:443").unwrap();
+        let proxy = Proxy::by(&Matcher::builder().https("proxy.test:3128").build_lossy(), "b.test:443").unwrap();
         assert_eq!(proxy.check(b"HTTP/1.0 200 Connection established\n\n"), Ok(()));
         for (head, cause) in [
             ("HTTP/1.1 407 x\r\nProxy-Authenticate: Basic realm=a\r\n\r\n", "requires a password"),

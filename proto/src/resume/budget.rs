@@ -39,7 +39,7 @@ impl Window {
     pub(super) fn restore(budget: &Budget, bytes: u64) -> Option<Self> {
         let bytes = u32::try_from(bytes).ok().filter(|bytes| *bytes <= WINDOW_BYTES_MAX)?;
         let taken = bytes.checked_sub(WINDOW_BYTES_MIN)?;
-        budget.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(taken)).ok()?;
+        budget.0.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(taken)).ok()?;
         Some(Self { budget: budget.clone(), bytes })
     }
 
@@ -53,7 +53,7 @@ impl Window {
         let had = self.bytes - WINDOW_BYTES_MIN;
         let more = |left: u32| wanted.min((left / PART).saturating_sub(had));
         let take = |left: u32| (more(left) > 0).then(|| left - more(left));
-        self.bytes += self.budget.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).map_or(0, more);
+        self.bytes += self.budget.0.try_update(Ordering::Relaxed, Ordering::Relaxed, take).map_or(0, more);
     }
 
     pub(super) fn shrink(&mut self) {

@@ -152,7 +152,7 @@ impl Filter {
     /// The first and last millisecond of the dates.
     fn range(&self) -> Result<(u64, Option<u64>), RangeError> {
         let start_ms = |day: Date| {
-            let start = day.to_zoned(self.time_zone()).map_err(|_| RangeError::InvalidDate)?;
+            let start = day.to_zoned_datetime(self.time_zone()).map_err(|_| RangeError::InvalidDate)?;
             Ok::<u64, RangeError>(start.timestamp().as_millisecond().max(0).unsigned_abs())
         };
         let from = date(&self.from)?;

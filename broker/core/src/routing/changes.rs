@@ -192,7 +192,7 @@ mod tests {
     use std::time::Duration;
 
     use rand::rngs::StdRng;
-    use rand::{Rng as _, SeedableRng as _};
+    use rand::{RngExt as _, SeedableRng as _};
     use selvedge_proto::control::{Health, TargetRtt};
 
     use super::super::Routing;

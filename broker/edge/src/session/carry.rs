@@ -162,7 +162,7 @@ pub(crate) async fn carry(edge: &Arc<Edge>, end: &Arc<End>, open: &Open, admitte
     let (about, setup) = (opening.about.into_inner(), opening.phases.setup());
     // Before its end is recorded, the session leaves the indexes and releases those who wait for the cut.
     let forwarded = open.on_spare && session.carried.load(Ordering::Acquire);
-    let mut entered = Some(entered).filter(|_| forwarded && !session.cut.is_cancelled());
+    let mut entered = (forwarded && !session.cut.is_cancelled()).then_some(entered);
     if let Ended::Failed(code) = ended {
         tracing::Span::current().record("code", code.as_str());
         let denial = Denial::new(edge, &session.caller, open, &open.traceparent, dequeued).ok();
@@ -561,7 +561,7 @@ impl Opening<'_> {
     async fn inform_connector(&self) -> std::convert::Infallible {
         let (edge, session) = (self.edge, self.session);
         if !session.leg.is_resumable() {
-            return std::future::pending().await;
+            std::future::pending::<()>().await;
         }
         let mut told = (self.segment.idle_ms, self.segment.absolute_ms, self.segment.hold_ms());
         let (mut recorded, mut due) = (session.leg.payload(), tokio::time::Instant::now() + TRAFFIC_INTERVAL);

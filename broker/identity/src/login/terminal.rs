@@ -412,7 +412,7 @@ pub(super) async fn log_in(context: &IdentityContext, verified: Verified, on: Lo
         _ if github.is_some() => Login::GITHUB,
         _ => "oidc",
     };
-    let strength = Some(verified.strength.clone()).filter(|_| state.version() >= CAUTIOUS_SINCE).unwrap_or_default();
+    let strength = if state.version() >= CAUTIOUS_SINCE { verified.strength.clone() } else { Default::default() };
     let body = Body::LogIn(LogIn {
         directory: verified.directory,
         subject: verified.subject.clone(),

@@ -54,7 +54,11 @@ async fn clients_that_pin_the_issuer_are_served_even_with_an_operators_certifica
     // Browsers identify the listener by its name.
     let mut roots = rustls::RootCertStore::empty();
     roots.add(operators.cert.der().clone()).unwrap();
-    let config = rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    let config = rustls::ClientConfig::builder_with_provider(selvedge_proto::tls::provider().clone())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots)
+        .with_no_client_auth();
     let stream = tokio::net::TcpStream::connect(web.address()).await.unwrap();
     let stream = TlsConnector::from(Arc::new(config)).connect("web.demo.test".try_into().unwrap(), stream).await;
     assert_eq!(stream.unwrap().get_ref().1.peer_certificates().unwrap()[0], *operators.cert.der());

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use selvedge_broker_edge::offline_window::Window;
 use selvedge_connector::offline::rules::{Grant, Rules};

@@ -3,7 +3,7 @@
 mod machines;
 mod world;
 
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use world::{Bug, Violation, World};
 

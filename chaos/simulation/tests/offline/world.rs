@@ -1,7 +1,7 @@
 //! The log, the leases, the network, and the checks.
 
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use selvedge_domain::command::{DeleteUser, GrantOffline};
 use selvedge_domain::event::Envelope;
 use selvedge_domain::rows::EnrolKind;

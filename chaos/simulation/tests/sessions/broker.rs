@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use selvedge_broker_edge::keeper::{Closing, Keeper, LOOK_MS, Presence, Step, View};
 use selvedge_proto::control::{CheckSession, Cut, SessionState};
 use selvedge_proto::frame::SessionCode;

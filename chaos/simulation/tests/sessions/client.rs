@@ -1,6 +1,6 @@
 //! Drives the client's [`Mover`].
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::seq::IteratorRandom as _;
 use selvedge_link::contact::Contact;
 use selvedge_session::mover::{Mover, Step};

@@ -5,7 +5,7 @@ mod client;
 mod connector;
 mod world;
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use selvedge_proto::frame::SessionCode;
 
 use world::{Bug, Checked, HOLD_MS, Violation, World};

@@ -376,7 +376,8 @@ pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<Exi
             for scope in scopes {
                 let body = Rotate { scope: selvedge_api::named(&scope)? };
                 let answer = client.change(Method::POST, SECRET_KEYS, &body, Wait::Committed).await?;
-                super::changed(&answer, &format!("new key for `{scope}`"))?;
+                // Only waiting for enforcement can give another exit code.
+                let _ = super::changed(&answer, &format!("new key for `{scope}`"))?;
             }
             if !output::is_json() {
                 output::line("Re-encrypting every secret; the previous keys are deleted afterwards.")?;

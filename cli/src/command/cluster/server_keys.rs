@@ -56,8 +56,7 @@ pub(crate) async fn run(args: ServerKeys, client: &Client) -> anyhow::Result<Exi
             return Ok(ExitCode::SUCCESS);
         }
     };
-    command::changed(&answer, done)?;
-    Ok(ExitCode::SUCCESS)
+    command::changed(&answer, done)
 }
 
 /// Lists the keys, after creating the first one of a kind if it is missing.

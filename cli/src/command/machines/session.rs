@@ -79,7 +79,8 @@ async fn list(client: &Client, user: Option<String>, app: Option<String>) -> any
             .retain(|it| it.view.segment_name.iter().chain([&it.view.session.host]).any(|name| is_same(name, &app)));
     }
     show(&sessions)?;
-    complete(&failed)
+    complete(&failed)?;
+    Ok(ExitCode::SUCCESS)
 }
 
 /// The sessions of all brokers, and the errors of those that did not respond.
@@ -122,7 +123,8 @@ async fn cut(client: &Client, session: Option<String>, user: Option<String>) -> 
             output::line("no sessions")?;
         }
     }
-    complete(&failed)
+    complete(&failed)?;
+    Ok(ExitCode::SUCCESS)
 }
 
 /// A session, and the broker that carries it.
@@ -188,7 +190,7 @@ fn show(sessions: &[Listed]) -> anyhow::Result<()> {
     output::table(&headers, sessions.iter().map(row))
 }
 
-fn complete(failed: &[String]) -> anyhow::Result<ExitCode> {
+fn complete(failed: &[String]) -> anyhow::Result<()> {
     anyhow::ensure!(failed.is_empty(), "incomplete: some brokers did not respond\n{}", failed.join("\n"));
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }

@@ -7,12 +7,12 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use hcl::edit::Decorated;
-use hcl::edit::expr::{
+use hcl_edit::Decorated;
+use hcl_edit::expr::{
     BinaryOp, BinaryOperator, Conditional, Expression, ForExpr, FuncCall, Object, ObjectKey, Traversal,
     TraversalOperator, UnaryOperator,
 };
-use hcl::edit::template::{Directive, Element, Strip, Template};
+use hcl_edit::template::{Directive, Element, Strip, Template};
 
 use super::functions;
 use super::module::Module;

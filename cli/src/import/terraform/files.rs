@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use hcl::edit::expr::Expression;
-use hcl::edit::structure::{Block, Body, Structure};
+use hcl_edit::expr::Expression;
+use hcl_edit::structure::{Block, Body, Structure};
 
 use super::Variables;
 use super::expression::constant;
@@ -146,7 +146,7 @@ fn is_unsupported(name: &str) -> bool {
 
 fn parse(file: &Path, left: &mut u64) -> anyhow::Result<Body> {
     let text = objects::text(file, left)?;
-    hcl::edit::parser::parse_body(&text).with_context(|| format!("`{}` is not valid Terraform", file.display()))
+    hcl_edit::parser::parse_body(&text).with_context(|| format!("`{}` is not valid Terraform", file.display()))
 }
 
 /// Attributes replace those of the same name, and blocks replace all of their type.

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 use std::rc::Rc;
 
-use hcl::edit::expr::Expression;
-use hcl::edit::structure::{Block, Body};
+use hcl_edit::expr::Expression;
+use hcl_edit::structure::{Block, Body};
 
 use super::expression::{Failure, Scope, boolean, constant, entries, expected, integer, unsure};
 use super::files::{self, Declarations, block_type};
@@ -295,7 +295,7 @@ fn argument<'b>(body: &'b Body, name: &str) -> Option<&'b Expression> {
 fn from_environment(name: &str, text: &str, variable: &Block) -> Value {
     match argument(&variable.body, "type").map(constraint) {
         None | Some(Some(Type::String | Type::Number | Type::Bool)) => Value::string(text),
-        _ => match hcl::edit::parser::parse_expr(text) {
+        _ => match hcl_edit::parser::parse_expr(text) {
             Ok(expression) => constant(&expression),
             Err(_) => Value::Unknown(format!("`TF_VAR_{name}` is not a valid expression")),
         },

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use hcl::edit::expr::{Expression, ObjectKey};
+use hcl_edit::expr::{Expression, ObjectKey};
 
 use super::expression::{Failure, Outcome, constant, unsure};
 use crate::import::value::{Fields, NULL, Type, Value};

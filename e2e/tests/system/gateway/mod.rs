@@ -119,8 +119,11 @@ fn tls_server(at: &str) {
     selvedge_proto::tls::install_provider();
     let made = rcgen::generate_simple_self_signed(["eu.api.example".to_owned()]).expect("a certificate");
     let key = rustls::pki_types::PrivateKeyDer::try_from(made.signing_key.serialize_der()).expect("a key");
-    let config =
-        rustls::ServerConfig::builder().with_no_client_auth().with_single_cert(vec![made.cert.der().clone()], key);
+    let config = rustls::ServerConfig::builder_with_provider(selvedge_proto::tls::provider().clone())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![made.cert.der().clone()], key);
     let config = Arc::new(config.expect("they match"));
     serve(at, move |stream, from| {
         let tls = rustls::ServerConnection::new(config.clone()).map_err(std::io::Error::other)?;

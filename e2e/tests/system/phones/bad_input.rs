@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use selvedge_e2e::phone::{ENDPOINT, Phone};
 use selvedge_e2e::shop::{Stop, exchange, talk};
 use selvedge_e2e::wait;

@@ -129,7 +129,13 @@ fn limiting_authority(front: &Front) -> (SocketAddr, Arc<AtomicUsize>) {
     let identity = selvedge_proto::tls::Identity::load_files(&certificate, &key).expect("a certificate");
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let resolver = Arc::new(rustls::sign::SingleCertAndKey::from(identity.certified_key()));
-    let config = Arc::new(rustls::ServerConfig::builder().with_no_client_auth().with_cert_resolver(resolver));
+    let config = Arc::new(
+        rustls::ServerConfig::builder_with_provider(selvedge_proto::tls::provider().clone())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_cert_resolver(resolver),
+    );
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
     let address = listener.local_addr().expect("bound");
     let requests = Arc::new(AtomicUsize::new(0));

@@ -69,7 +69,13 @@ fn an_application_with_tls_must_be_trusted_and_may_end_a_response_by_closing() {
     let [certificate, key] = front.certificate("app", "app.internal");
     let identity = selvedge_proto::tls::Identity::load_files(&certificate, &key).expect("a certificate");
     let resolver = Arc::new(rustls::sign::SingleCertAndKey::from(identity.certified_key()));
-    let config = Arc::new(rustls::ServerConfig::builder().with_no_client_auth().with_cert_resolver(resolver));
+    let config = Arc::new(
+        rustls::ServerConfig::builder_with_provider(selvedge_proto::tls::provider().clone())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_cert_resolver(resolver),
+    );
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     front.present("app", listener.local_addr().expect("bound").port(), "tls: true\n");
     std::thread::spawn(move || {

@@ -214,7 +214,11 @@ pub fn connect_for(
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(authority).expect("a certificate")).expect("an authority");
-    let mut config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    let mut config = ClientConfig::builder_with_provider(selvedge_proto::tls::provider().clone())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots)
+        .with_no_client_auth();
     config.alpn_protocols = protocols;
     let mut connection = ClientConnection::new(Arc::new(config), name.try_into().expect("a name")).expect("TLS");
     let mut socket = TcpStream::connect(address)?;

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt as _, SeedableRng};
 use selvedge_domain::command::{ChangeGroup, Disable, Disabled, GroupFields, ReplaceUser, UserFields};
 use selvedge_domain::name::Host;
 use selvedge_domain::policy::{self, Context, PolicyIndex, Principal, Request};

@@ -55,7 +55,6 @@ fn qr_svg(text: &str) -> Result<String, Problem> {
 
 #[cfg(test)]
 mod tests {
-    use base64::Engine as _;
     use base64::engine::general_purpose::STANDARD;
 
     use super::*;

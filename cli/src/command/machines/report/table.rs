@@ -108,7 +108,7 @@ fn split(line: &str) -> (u8, Vec<String>) {
         let record = reader(line, separator).records().next().and_then(Result::ok).unwrap_or_default();
         (separator, record.iter().map(str::to_owned).collect::<Vec<_>>())
     };
-    [b'|', b',', b'\t', b';'].into_iter().map(fields).max_by_key(|(_, fields)| fields.len()).expect("not empty")
+    b"|,\t;".iter().copied().map(fields).max_by_key(|(_, fields)| fields.len()).expect("not empty")
 }
 
 fn reader(text: &str, separator: u8) -> csv::Reader<&[u8]> {

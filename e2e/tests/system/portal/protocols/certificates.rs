@@ -64,7 +64,10 @@ fn impostor(front: &Front, file: &str, key: &str, version: &'static rustls::Supp
     let chain = vec![CertificateDer::from_pem_file(path(format!("{file}.crt"))).expect("a certificate")];
     let key = PrivateKeyDer::from_pem_file(path(format!("{key}.key"))).expect("a key");
     let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&key).expect("a key");
-    let config = rustls::ServerConfig::builder_with_protocol_versions(&[version]).with_no_client_auth();
+    let config = rustls::ServerConfig::builder_with_provider(selvedge_proto::tls::provider().clone())
+        .with_protocol_versions(&[version])
+        .unwrap()
+        .with_no_client_auth();
     let config = Arc::new(config.with_cert_resolver(Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key)))));
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port = listener.local_addr().expect("bound").port();

@@ -110,7 +110,11 @@ impl Caller {
         let mut roots = rustls::RootCertStore::empty();
         let own = CertificateDer::from_pem_file(front.shop.deployment.path("public.crt")).expect("a certificate");
         roots.add(own).expect("an authority");
-        let mut config = rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+        let mut config = rustls::ClientConfig::builder_with_provider(selvedge_proto::tls::provider().clone())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_no_client_auth();
         config.alpn_protocols = vec![b"h2".to_vec()];
         let socket = tokio::net::TcpStream::connect(front.listen).await.expect("a connection");
         let stream = TlsConnector::from(Arc::new(config)).connect(APP.try_into().expect("a name"), socket).await;
@@ -195,7 +199,11 @@ fn calls_stream_both_ways_with_trailers_on_one_connection_for_each_caller() {
     let [certificate, key] = front.certificate("app", "factory.test");
     let identity = selvedge_proto::tls::Identity::load_files(&certificate, &key).expect("a certificate");
     let resolver = Arc::new(rustls::sign::SingleCertAndKey::from(identity.certified_key()));
-    let mut config = rustls::ServerConfig::builder().with_no_client_auth().with_cert_resolver(resolver);
+    let mut config = rustls::ServerConfig::builder_with_provider(selvedge_proto::tls::provider().clone())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_cert_resolver(resolver);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     let pin = selvedge_proto::identity::sha256(&identity.chain()[0]).map(|byte| format!("{byte:02x}")).concat();
     let port = serve(&runtime, Some(Arc::new(config).into()), seen.clone());
