@@ -21,6 +21,8 @@ mod throttle;
 use std::process::ExitCode;
 
 use selvedge_client::terminal::{FAILED, NO, context, duration, shutdown, telemetry};
+#[cfg(test)]
+use selvedge_workspace_hack as _;
 
 /// Chosen for brokers, which keep millions of small rows that are allocated on one thread and freed on another.
 #[global_allocator]

@@ -67,7 +67,7 @@ fn main() -> anyhow::Result<()> {
 
 /// The files of a certificate and its key.
 fn certificate(deployment: &Deployment) -> anyhow::Result<[PathBuf; 2]> {
-    let own = rcgen::generate_simple_self_signed(["*.portal.test".to_owned()])?;
+    let own = selvedge_proto::tls::self_signed("*.portal.test")?;
     let files = ["public.crt", "public.key"].map(|name| deployment.path(name));
     std::fs::write(&files[0], own.cert.pem())?;
     std::fs::write(&files[1], own.signing_key.serialize_pem())?;

@@ -41,7 +41,7 @@ impl Authority {
             params.distinguished_name = DistinguishedName::new();
             params.distinguished_name.push(DnType::CommonName, role.as_str());
             params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-            let key = KeyPair::generate().unwrap();
+            let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
             certificates.push(params.self_signed(&key).unwrap().der().clone());
             issuers.push(Issuer::new(params, key));
         }
@@ -78,7 +78,7 @@ impl Authority {
         params.distinguished_name = DistinguishedName::new();
         params.subject_alt_names = vec![SanType::URI(uri.try_into().unwrap())];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let certificate =
             params.signed_by(&key, &self.issuers[Role::ALL.iter().position(|at| *at == role).unwrap()]).unwrap();
         let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();

@@ -44,7 +44,7 @@ impl MailServer {
         // Marked as a CA, as `openssl req -x509` does.
         let mut settings = rcgen::CertificateParams::new([address.ip().to_string()]).expect("a valid name");
         settings.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        let key = rcgen::KeyPair::generate().expect("a key");
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let own = settings.self_signed(&key).expect("a certificate").pem();
         let write = |name: &str, text: String| {
             let path = dir.path().join(name);

@@ -24,7 +24,7 @@ pub struct Key {
 
 impl Key {
     pub fn new(id: &str) -> Self {
-        Self { id: id.to_owned(), pair: rcgen::KeyPair::generate().expect("a key") }
+        Self { id: id.to_owned(), pair: rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key") }
     }
 
     /// The key set that has only this key.

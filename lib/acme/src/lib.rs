@@ -135,8 +135,21 @@ impl Order {
         if self.order.poll_ready(&patience).await? != OrderStatus::Ready {
             return Err(self.refusal().await.unwrap_or_else(|| "the ACME challenge failed".to_owned()).into());
         }
-        let key = self.order.finalize().await?;
+        let key = self.request_certificate().await?;
         Ok(Identity::from_pem(&format!("{}\n{key}", self.order.poll_certificate(&patience).await?))?)
+    }
+
+    /// Returns the new key, as PEM. The library would choose P-384, which makes every TLS handshake cost more.
+    async fn request_certificate(&mut self) -> Result<String, Failure> {
+        let (mut names, mut identifiers) = (Vec::new(), self.order.identifiers());
+        while let Some(identifier) = identifiers.next().await.transpose()? {
+            names.push(identifier.to_string());
+        }
+        let mut params = rcgen::CertificateParams::new(names)?;
+        params.distinguished_name = rcgen::DistinguishedName::new();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+        self.order.finalize_csr(params.serialize_request(&key)?.der()).await?;
+        Ok(key.serialize_pem())
     }
 
     /// Why the authority did not accept the challenge.
@@ -150,7 +163,10 @@ impl Order {
 
 /// The certificate that answers a challenge.
 pub fn answer(hostname: &str, digest: &[u8]) -> Result<Arc<CertifiedKey>, Failure> {
-    let (key, mut params) = (rcgen::KeyPair::generate()?, rcgen::CertificateParams::new([hostname.to_owned()])?);
+    let (key, mut params) = (
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+        rcgen::CertificateParams::new([hostname.to_owned()])?,
+    );
     params.custom_extensions = vec![rcgen::CustomExtension::new_acme_identifier(digest)];
     let chain = vec![params.self_signed(&key)?.der().clone()];
     let key = tls::provider().key_provider.load_private_key(PrivatePkcs8KeyDer::from(key.serialize_der()).into())?;

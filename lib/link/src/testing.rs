@@ -80,7 +80,8 @@ impl Cluster {
     }
 
     fn with_serial(serial: u64) -> Self {
-        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+        let (mut params, key) =
+            (CertificateParams::default(), KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let root_certificate = params.self_signed(&key).unwrap().der().clone();
         let root = Issuer::new(params, key);
@@ -89,7 +90,7 @@ impl Cluster {
             let mut params = CertificateParams::default();
             params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
             params.distinguished_name.push(DnType::CommonName, authority_name(CLUSTER_ID, role, serial));
-            let key = KeyPair::generate().unwrap();
+            let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
             let certificate = params.signed_by(&key, &root).unwrap().der().clone();
             authorities.push(Issuer::new(params, key));
             certificate
@@ -117,7 +118,7 @@ impl Cluster {
         params.subject_alt_names = vec![SanType::URI(name.as_str().try_into().unwrap())];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.not_after = date_time_ymd(1970, 1, 1) + Duration::from_millis(end_ms);
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let authority = Role::ALL.iter().position(|role| *role == kind.role()).unwrap();
         let certificate = params.signed_by(&key, &self.authorities[authority]).unwrap().der().clone();
         Identity::new(vec![certificate], PrivateKeyDer::try_from(key.serialize_der()).unwrap()).unwrap()

@@ -62,14 +62,14 @@ impl Cluster {
 
     fn after(mut all: Vec<Authority>) -> Self {
         let serial = all.len() as u64;
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let root_certificate = ca("root").self_signed(&key).unwrap().der().clone();
         let root = Issuer::new(ca("root"), key);
         let mut issuers = Vec::new();
         let certificates = Role::ALL.map(|role| {
             let mut params = ca(&authority_name(CLUSTER_ID, role, serial));
             params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-            let key = KeyPair::generate().unwrap();
+            let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
             let certificate = params.signed_by(&key, &root).unwrap().der().clone();
             issuers.push(Issuer::new(params, key));
             certificate
@@ -145,7 +145,7 @@ impl Cluster {
         if leaf.authority {
             params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         }
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let index = Role::ALL.iter().position(|r| *r == leaf.role).unwrap();
         let certificate = params.signed_by(&key, &self.issuers[index]).unwrap();
         let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();

@@ -112,7 +112,7 @@ pub async fn answer(
 
 /// TLS with a new self-signed certificate, for web servers that terminate the browser's TLS.
 pub fn proxied_tls() -> io::Result<rustls::ServerConfig> {
-    let own = rcgen::generate_simple_self_signed([PROXIED_NAME.to_owned()]).map_err(io::Error::other)?;
+    let own = crate::tls::self_signed(PROXIED_NAME).map_err(io::Error::other)?;
     let key = rustls_pki_types::PrivatePkcs8KeyDer::from(own.signing_key.serialize_der());
     let mut config = rustls::ServerConfig::builder_with_provider(crate::tls::provider().clone())
         .with_safe_default_protocol_versions()

@@ -264,7 +264,7 @@ pub fn new_key_and_csr() -> Result<(Zeroizing<String>, Vec<u8>), Error> {
 
 /// Like [`new_key_and_csr`], and confirms that this machine has saved the authority with this serial.
 pub fn new_key_and_csr_knowing(serial: u64) -> Result<(Zeroizing<String>, Vec<u8>), Error> {
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let request = request(&key, serial)?;
     Ok((Zeroizing::new(key.serialize_pem()), request))
 }

@@ -467,6 +467,7 @@ fn an_expired_authority_serves_only_the_peer_port_until_it_is_renewed() {
 #[test]
 fn a_request_says_which_authority_its_machine_knows() {
     assert_eq!(known_authority(&new_key_and_csr_knowing(NOW_MS).unwrap().1), Some(NOW_MS));
-    let unmarked = rcgen::CertificateParams::default().serialize_request(&rcgen::KeyPair::generate().unwrap());
+    let unmarked = rcgen::CertificateParams::default()
+        .serialize_request(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
     assert_eq!(known_authority(unmarked.unwrap().der()), None);
 }

@@ -99,7 +99,7 @@ fn start_network(deployment: &Deployment) -> anyhow::Result<Arc<line::Conditions
 fn start_web_server(deployment: &mut Deployment, nginx: &Path) -> anyhow::Result<()> {
     let dir = deployment.path("nginx");
     std::fs::create_dir(&dir)?;
-    let own = rcgen::generate_simple_self_signed(["site.example".to_owned()])?;
+    let own = selvedge_proto::tls::self_signed("site.example")?;
     std::fs::write(dir.join("site.pem"), own.cert.pem() + &own.signing_key.serialize_pem())?;
     std::fs::write(dir.join("object"), vec![b'x'; OBJECT_BYTES])?;
     let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|it| format!("{it}_temp_path {it};")).concat();

@@ -193,7 +193,7 @@ mod tests {
         let certified = |r: &mut Receiver| (r.tls_ca, r.tls_certificate) = (ca.cert.pem(), ca.cert.pem());
         assert!(wrong(&certified, None).contains("without `tls_key`"));
         assert!(wrong(&certified, Some("x")).contains("`tls_key` is not a private key"));
-        let other = rcgen::KeyPair::generate().unwrap().serialize_pem();
+        let other = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem();
         assert!(wrong(&certified, Some(&other)).contains("`tls_certificate` and `tls_key`"));
     }
 

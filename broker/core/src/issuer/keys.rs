@@ -30,7 +30,8 @@ pub struct Keys {
 
 impl Keys {
     pub(super) fn generate() -> Result<Self, Error> {
-        let [brokers, connectors, clients] = per_role(|_| Ok(KeyPair::generate()?.serialize_pem()))?;
+        let [brokers, connectors, clients] =
+            per_role(|_| Ok(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_pem()))?;
         Ok(Self { brokers, connectors, clients })
     }
 

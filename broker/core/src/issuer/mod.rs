@@ -287,7 +287,7 @@ impl Issuer {
     ///
     /// **Errors**: [`Error::Host`], [`Error::Hosts`], [`Error::Time`].
     pub fn issue_web(&self, hosts: &[String], now_ms: u64) -> Result<tls::Identity, Error> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let signer = self.signing()?;
         // One name outside an imported name constraint, such as the bind address, would invalidate the others.
         let others = hosts.iter().skip(1).filter(|host| external::permits_host(&signer.web_chain, host));

@@ -38,7 +38,7 @@ pub struct RootKey(KeyPair);
 impl RootKey {
     /// Creates the key of a new root.
     pub fn generate() -> Result<Self, Error> {
-        Ok(Self(KeyPair::generate()?))
+        Ok(Self(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?))
     }
 
     /// Reads `root.key`. Text around the key is ignored.

@@ -24,7 +24,7 @@ struct Idp {
 
 impl Idp {
     fn new() -> Self {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let certificate = CertificateParams::new(vec!["idp.test".to_owned()]).unwrap().self_signed(&key).unwrap();
         let certificate = STANDARD.encode(certificate.der());
         let metadata = format!(
@@ -285,7 +285,7 @@ async fn requests_are_signed_with_the_key_of_the_directory() {
         ..Default::default()
     };
     let keys: [(_, &str, &'static dyn VerificationAlgorithm); 2] = [
-        (KeyPair::generate().unwrap(), "#ecdsa-sha256", &ECDSA_P256_SHA256_FIXED),
+        (KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(), "#ecdsa-sha256", &ECDSA_P256_SHA256_FIXED),
         (KeyPair::generate_for(&rcgen::PKCS_RSA_SHA256).unwrap(), "#rsa-sha256", &RSA_PKCS1_2048_8192_SHA256),
     ];
     for (key, name, algorithm) in keys {

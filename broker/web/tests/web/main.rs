@@ -558,7 +558,12 @@ async fn invalid_enrolments_are_refused_without_using_up_the_secret() {
     let request = |change: fn(&mut rcgen::CertificateParams)| {
         let mut params = rcgen::CertificateParams::default();
         change(&mut params);
-        STANDARD.encode(params.serialize_request(&rcgen::KeyPair::generate().unwrap()).unwrap().der())
+        STANDARD.encode(
+            params
+                .serialize_request(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+                .unwrap()
+                .der(),
+        )
     };
     let of_another = request(|params| {
         params.subject_alt_names = vec![rcgen::SanType::URI("spiffe://demo.test/workload/1-999".try_into().unwrap())];

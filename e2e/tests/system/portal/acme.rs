@@ -58,8 +58,10 @@ const DAY: Duration = Duration::from_hours(24);
 
 /// A certificate for ninety days, and its key.
 fn ending(name: &str, end: SystemTime) -> String {
-    let (key, mut params) =
-        (rcgen::KeyPair::generate().expect("a key"), rcgen::CertificateParams::new([name.into()]).expect("a name"));
+    let (key, mut params) = (
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"),
+        rcgen::CertificateParams::new([name.into()]).expect("a name"),
+    );
     (params.not_before, params.not_after) = ((end - 90 * DAY).into(), end.into());
     params.self_signed(&key).expect("a certificate").pem() + &key.serialize_pem()
 }
@@ -196,7 +198,8 @@ fn a_portal_obeys_retry_after_and_renewal_information_and_replaces_a_lost_accoun
     front.shop.deployment.stop("portal");
     recall(management, &first);
     // The authority knows no account with this key, and lets no other account name the certificate in `replaces`.
-    let key = URL_SAFE_NO_PAD.encode(rcgen::KeyPair::generate().expect("a key").serialize_der());
+    let key = URL_SAFE_NO_PAD
+        .encode(rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key").serialize_der());
     let account = json!({ "id": "https://127.0.0.1/gone", "key_pkcs8": key });
     std::fs::write(stored(&front, "portal", "account.json"), account.to_string()).expect("a file");
     front.start("portal", &table(&front, directory));

@@ -23,8 +23,9 @@ struct Pki {
 impl Pki {
     fn new() -> Self {
         let params = ["brokers", "connectors", "clients", "Issuing", "Root"].map(authority);
-        let keys = [(); 5].map(|()| KeyPair::generate().unwrap());
-        let own_root = Issuer::new(authority("own root"), KeyPair::generate().unwrap());
+        let keys = [(); 5].map(|()| KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
+        let own_root =
+            Issuer::new(authority("own root"), KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
         let own = [0_usize, 1, 2].map(|index| params[index].signed_by(&keys[index], &own_root).unwrap().der().clone());
         Self { own, params, keys }
     }

@@ -34,7 +34,7 @@ fn self_signed(front: &Front, file: &str, options: &str) {
 fn expired(front: &Front, file: &str) {
     let mut params = rcgen::CertificateParams::new(["app.internal".to_owned()]).expect("a name");
     params.not_after = rcgen::date_time_ymd(2001, 1, 1);
-    let key = rcgen::KeyPair::generate().expect("a key");
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     for (extension, pem) in [("crt", params.self_signed(&key).expect("signed").pem()), ("key", key.serialize_pem())] {
         std::fs::write(front.shop.deployment.path(&format!("{file}.{extension}")), pem).expect("a file");
     }
