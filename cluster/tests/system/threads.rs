@@ -42,7 +42,7 @@ async fn a_broker_that_can_no_longer_judge_its_sessions_stops() {
     });
     // The queue of changes to be judged is bounded: once it is full, nothing more is applied.
     let write = async {
-        for number in 0.. {
+        for number in 0..=u64::MAX {
             let name = format!("token-{number}");
             let _ = tokio::time::timeout(Duration::from_millis(200), broker.create_token(&name)).await;
         }
