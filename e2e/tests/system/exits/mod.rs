@@ -286,9 +286,13 @@ fn chromium_and_an_http3_client_are_seen_with_the_address_of_the_exit() {
     let [chromium, python] = ["chromium", "aioquic"].map(tool);
     let test = "exits::chromium_and_an_http3_client_are_seen_with_the_address_of_the_exit";
     let Some(mut world) = World::with_exit(test, "") else { return };
-    let own = rcgen::generate_simple_self_signed(["quic.example".to_owned()]).expect("a certificate");
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
+    let mut params = rcgen::CertificateParams::new(["quic.example".to_owned()]).expect("a name");
+    // aioquic requires it.
+    params.use_authority_key_identifier_extension = true;
+    let certificate = params.self_signed(&key).expect("a certificate");
     let pem = world.deployment.path("quic.pem");
-    std::fs::write(&pem, own.cert.pem() + &own.signing_key.serialize_pem()).expect("a file");
+    std::fs::write(&pem, certificate.pem() + &key.serialize_pem()).expect("a file");
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/exits/http3.py");
     let mut server = std::process::Command::new(&python);
     server.args([script, "serve", PUBLIC, text(&pem)]);
