@@ -77,7 +77,9 @@ fn bound_mib(part: &str, size: Size, minutes: u64) -> u64 {
     // Four flushed files wait for a compaction, which writes the kept history again before it deletes them.
     let tables_mib = state_mib + 4 * 32 + 2 * (HISTORY_MIB + HISTORY_MIB / 16);
     match part {
-        "ballast" | "state/*.log" => 256,
+        "ballast" => 256,
+        // RocksDB starts a flush at 256 MiB, and deletes the old files when that has finished.
+        "state/*.log" => 256 + 32,
         // Before and after the last snapshot, a partly purged file, and the wait for the next snapshot.
         "log" => 256 + 256 + 64 + 32,
         // A partly expired file, a minute of load, and at first the creation of the organisation.
