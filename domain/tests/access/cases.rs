@@ -36,6 +36,20 @@ fn a_deny_covers_a_renamed_user_and_whoever_takes_the_name() {
 }
 
 #[test]
+fn after_finalising_only_a_change_of_the_limit_shortens_older_codes() {
+    use selvedge_domain::rows::EnrolKey;
+
+    let kind = selvedge_domain::rows::EnrolKind::Device;
+    let start = [AddUser("ann", "", true), NewKey(kind, "local/ann"), LimitKeyLife(300), Finalise];
+    for (life_s, still_works) in [(300, true), (299, false)] {
+        let world = World::after(&[&start[..], &[LimitKeyLife(life_s), Wait(301)]].concat());
+        assert!(world.violations.is_empty() && world.refused.is_empty(), "{:?}", world.violations);
+        let state = &world.replica.state;
+        assert_eq!(state.rows::<EnrolKey>().any(|key| key.expires_ms > state.time_ms()), still_works);
+    }
+}
+
+#[test]
 fn only_an_owner_rotates_the_ca_and_no_verdict_changes() {
     let signed_in = [Apply(Provider("demo", "one", true, 3_600)), SignIn("demo/bob", Laptop, "sales")];
     holds(0, &[&signed_in[..], &[RotateCa(true), RotateCa(false), RotateCa(true)]].concat());

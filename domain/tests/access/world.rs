@@ -401,6 +401,10 @@ impl World {
             Step::LimitKeyLife(life_s) => {
                 let value = u64::from(life_s) * 1_000;
                 self.admin(Body::SetLimit(SetLimit { limit: Limit::KeyLifeMs as i32, value }))?;
+                // An unchanged limit does not shorten what the released rules have left.
+                if state.cluster()?.limit(Limit::KeyLifeMs) == value {
+                    return Some(());
+                }
                 let is_key = |it: &&mut Credential| matches!(it.kind, CredentialKind::Code | CredentialKind::JoinToken);
                 for key in self.model.credentials.iter_mut().filter(is_key) {
                     key.end_ms = key.end_ms.min(state.time_ms() + value);
