@@ -50,6 +50,13 @@ fn after_finalising_only_a_change_of_the_limit_shortens_older_codes() {
 }
 
 #[test]
+fn enabling_a_user_whose_end_date_has_passed_makes_no_administrator() {
+    let start = [AddUser("ann", "", true), Accept(0), SignIn("local/ann", Console, ""), ActAs(0), NewToken(Owner)];
+    let leaving = [Disable("local/ann", true), EndDate("local/ann", None, 300), ActAs(3), Wait(300)];
+    holds(0, &[&start[..], &leaving, &[Disable("local/ann", false)]].concat());
+}
+
+#[test]
 fn only_an_owner_rotates_the_ca_and_no_verdict_changes() {
     let signed_in = [Apply(Provider("demo", "one", true, 3_600)), SignIn("demo/bob", Laptop, "sales")];
     holds(0, &[&signed_in[..], &[RotateCa(true), RotateCa(false), RotateCa(true)]].concat());

@@ -175,7 +175,7 @@ pub fn groups_of(state: &State, user: &User) -> Vec<Group> {
 /// The roles of the users who are enabled.
 pub fn administrators(state: &State) -> BTreeSet<(Id, i32)> {
     let mut roles = BTreeSet::new();
-    for user in state.rows::<User>().filter(|user| user.active && !user.disabled) {
+    for user in state.rows::<User>().filter(|user| user.active && !user.disabled && !user.expired) {
         roles.extend(groups_of(state, &user).iter().map(|group| (user.id(), group.role)));
         roles.extend(
             state.by_id::<Account>(user.id()).filter(|it| it.is_owner).map(|_| (user.id(), AdminRole::Owner as i32)),

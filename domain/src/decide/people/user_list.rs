@@ -192,6 +192,9 @@ fn listed(draft: &Draft, group: &spec::Group, old: &[Reference], stored: &Group)
             match_spellings(draft.state, entries, &group.users, &mut before);
         }
     }
+    if draft.state.supports(Feature::OneGroupKind) && before.contains(&None) {
+        match_deleted(draft.state, old, &group.users, &mut before);
+    }
     let dates = super::end_date::of_members(group)?;
     let (mut users, mut seen) = (Vec::new(), BTreeSet::new());
     for (PolicyReference { kind, name }, before) in written.iter().zip(before) {
@@ -225,6 +228,27 @@ fn match_spellings<'a>(state: &State, old: &'a [Reference], names: &[String], fo
     let by_name = BTreeMap::from_iter(remaining.flat_map(|it| [(folded(&it.name), it), (folded(it.awaited()), it)]));
     for (name, place) in names.iter().zip(found).filter(|(_, place)| place.is_none()) {
         *place = by_name.get(&folded(name)).copied();
+    }
+}
+
+/// Gives the names that have no entry yet those of deleted members, whatever their case and with or without the directory.
+fn match_deleted<'a>(state: &State, old: &'a [Reference], names: &[String], found: &mut [Option<&'a Reference>]) {
+    let mut by_name = BTreeMap::new();
+    for entry in old.iter().filter(|it| it.id.is_some() && !crate::policy::is_there(state, it)) {
+        let Some(directory) = entry.directory.and_then(|id| state.by_id::<Directory>(id)) else { continue };
+        let (prefix, last) = (format!("{}/", directory.name.to_lowercase()), entry.awaited().to_lowercase());
+        let bare = last.strip_prefix(&prefix).unwrap_or(&last);
+        for name in [bare.to_owned(), format!("{prefix}{bare}")] {
+            by_name.extend([((name.clone(), entry.directory), entry), ((name, None), entry)]);
+        }
+    }
+    if by_name.is_empty() {
+        return;
+    }
+    for (name, place) in names.iter().zip(found).filter(|(_, place)| place.is_none()) {
+        // A user of another directory is not a successor.
+        let directory = state.user_named(name).ok().and_then(|user| user.directory);
+        *place = by_name.get(&(name.to_lowercase(), directory)).copied();
     }
 }
 
@@ -344,7 +368,8 @@ pub(crate) fn appeared(draft: &mut Draft, names: &[String]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Apply, Body, DeleteUser, GroupFields, ReplaceUser, SetGroupRole};
+    use crate::Actor;
+    use crate::command::{Apply, Body, DeleteUser, GroupFields, PutDirectory, ReplaceUser, SetGroupRole};
     use crate::rows::{AdminRole, Policy};
     use crate::testing::{Replica, apply, user};
 
@@ -377,7 +402,45 @@ mod tests {
         let other = replica.user("anna");
         replica.done(owner.clone(), group("oncall", &["anna", "demo/bob"]));
         assert_eq!(members(&replica, "oncall"), [bob], "a namesake is somebody else");
-        replica.done(owner.clone(), group("oncall", &["demo/anna"]));
+        replica.done(owner.clone(), group("oncall", &["demo/bob"]));
+        replica.done(owner.clone(), group("oncall", &["anna", "demo/bob"]));
+        assert_eq!(members(&replica, "oncall"), [bob, other], "a name that has left the list is free");
+    }
+
+    #[test]
+    fn from_version_5_another_spelling_does_not_admit_a_successor() {
+        let spellings = [("ann", "demo/ann"), ("demo/ann", "ann"), ("ann", "Ann"), ("Demo/Ann", "demo/ann")];
+        for ((first, second), version) in spellings.into_iter().flat_map(|it| [(it, 4), (it, 5)]) {
+            for is_created_first in [true, false] {
+                let mut replica = Replica::of_version(version);
+                let (owner, directory) = (replica.owner(), replica.directory());
+                let id = replica.user("ann");
+                replica.done(owner.clone(), group("oncall", &[first]));
+                replica.done(directory, Body::DeleteUser(DeleteUser { id, version: None }));
+                let early = is_created_first.then(|| replica.user("ann"));
+                for _ in 0..2 {
+                    replica.done(owner.clone(), group("oncall", &[second]));
+                }
+                let successor = early.unwrap_or_else(|| replica.user("ann"));
+                let joined = members(&replica, "oncall") == [successor];
+                assert_eq!(joined, version == 4, "{first}, then {second}, in version {version}");
+                let covered = replica.state.lists_of_namesakes(&replica.state.by_id(successor).unwrap(), &[]);
+                assert_eq!(covered.is_empty(), joined, "denies of the group cover the successor");
+            }
+        }
+    }
+
+    #[test]
+    fn a_deleted_member_does_not_keep_out_a_user_of_another_directory() {
+        let mut replica = Replica::new();
+        let (owner, directory) = (replica.owner(), replica.directory());
+        let id = replica.user("ann");
+        replica.done(owner.clone(), group("oncall", &["demo/ann"]));
+        replica.done(directory, Body::DeleteUser(DeleteUser { id, version: None }));
+        let put = PutDirectory { name: "partner".into(), token_sha256: vec![7; 32] };
+        let partner = Actor::directory(replica.done(owner.clone(), Body::PutDirectory(put))[0], 1);
+        let other = replica.done(partner, Body::CreateUser(user("ann")))[0];
+        replica.done(owner, group("oncall", &["ann"]));
         assert_eq!(members(&replica, "oncall"), [other]);
     }
 
