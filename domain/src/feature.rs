@@ -37,6 +37,8 @@ features! {
         LeadOwnership,
         /// An administrator's deny of a delegated application covers the other names of its servers.
         AliasDenies,
+        /// A deny that names a directory is shown with it, also after a rename or deletion.
+        QualifiedDenies,
         /// Policy tests follow a user who is renamed.
         TestsFollowUsers,
         /// Changes keep the old values of rows, so that earlier states can be rebuilt.

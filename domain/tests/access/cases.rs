@@ -57,6 +57,21 @@ fn enabling_a_user_whose_end_date_has_passed_makes_no_administrator() {
 }
 
 #[test]
+fn a_deny_that_loses_its_directory_covers_every_directory() {
+    let start = [Apply(Provider("demo", "one", true, 3_600)), PushUser("demo/ann")];
+    let [qualified, ann, bob] = ["demo/ann", "ann", "Bob"].map(|name| Apply(Deny("two", UserInCedar(name))));
+    let (rename, delete) = (ReplaceUser("demo/ann", "Bob", false), DeletePushedUser);
+    let cases: [&[Step]; 3] = [
+        &[rename, bob, delete("demo/bob"), AddUser("Bob", "Temps", false)],
+        &[rename, delete("demo/bob"), bob, AddUser("Bob", "Temps", false)],
+        &[delete("demo/ann"), ann, AddUser("ann", "Temps", false)],
+    ];
+    for steps in cases {
+        holds(0, &[&start[..], &[qualified], steps].concat());
+    }
+}
+
+#[test]
 fn only_an_owner_rotates_the_ca_and_no_verdict_changes() {
     let signed_in = [Apply(Provider("demo", "one", true, 3_600)), SignIn("demo/bob", Laptop, "sales")];
     holds(0, &[&signed_in[..], &[RotateCa(true), RotateCa(false), RotateCa(true)]].concat());
