@@ -72,6 +72,14 @@ fn a_deny_that_loses_its_directory_covers_every_directory() {
 }
 
 #[test]
+fn disabling_a_group_lifts_no_deny_on_the_attribute() {
+    let disable = |disabled| DisableObject(selvedge_domain::spec::Kind::Group, "temps", disabled);
+    let start = [Apply(Provider("demo", "one", true, 3_600)), AddUser("ann", "temps", false), Accept(0)];
+    let denied = [SignIn("local/ann", Portal, "sales"), Apply(Deny("one", Claim("temps")))];
+    holds(0, &[&start[..], &denied, &[disable(true), disable(false)]].concat());
+}
+
+#[test]
 fn only_an_owner_rotates_the_ca_and_no_verdict_changes() {
     let signed_in = [Apply(Provider("demo", "one", true, 3_600)), SignIn("demo/bob", Laptop, "sales")];
     holds(0, &[&signed_in[..], &[RotateCa(true), RotateCa(false), RotateCa(true)]].concat());

@@ -3,7 +3,7 @@
 use selvedge_domain::command::{Actor, Body, Command, Release};
 use selvedge_domain::decide::{BeginEpoch, Beyond, VERSION};
 use selvedge_domain::evidence::Evidence;
-use selvedge_domain::policy::effects::{Direction, IndexedState, Target, compare};
+use selvedge_domain::policy::effects::{Certainty, Direction, IndexedState, Target, compare};
 use selvedge_domain::policy::{PolicyIndex, profiles};
 use selvedge_domain::rows::{Device, Policy, Token, User};
 use selvedge_domain::segment::SegmentIndex;
@@ -95,6 +95,13 @@ fn unnamed(lost: &State, indexed: &IndexedState<'_>, restored: &State, beyond: &
             continue;
         };
         let cause = &effect.cause;
+        // A disabled group lifts no deny, but the comparison cannot prove that for a deny on an attribute.
+        let stays_disabled =
+            |name: &String| restored.group_named(name).is_ok_and(|it| beyond.disabled_objects.contains(&it.id()));
+        let is_in_doubt = effect.certainty == Certainty::Possible && !cause.status && cause.permits.is_empty();
+        if is_in_doubt && !cause.groups.is_empty() && cause.groups.iter().all(stays_disabled) {
+            continue;
+        }
         let mut objects = cause.permits.iter().chain(&cause.denies).chain(&cause.groups).chain([name]);
         if !cause.status && objects.any(|name| is_listed(&format!("`{name}`")) || is_listed(&format!("/{name}`"))) {
             continue;
