@@ -39,6 +39,8 @@ features! {
         AliasDenies,
         /// A deny that names a directory is shown with it, also after a rename or deletion.
         QualifiedDenies,
+        /// A name stays with its user or group however a file spells it, and however often it has changed.
+        Spellings,
         /// Policy tests follow a user who is renamed.
         TestsFollowUsers,
         /// Changes keep the old values of rows, so that earlier states can be rebuilt.

@@ -279,8 +279,7 @@ pub struct Group {
     /// Pruning leaves it alone. Since version 5. A new field must have a lower tag: see `state/long_lists.rs`.
     #[prost(bool, tag = "23")]
     pub is_kept: bool,
-    /// Names that files may still list, with the users whom they mean: members' former names, and those who were removed
-    /// from a group of administrators or leads. Since version 5.
+    /// Those who were removed from a group of administrators or leads, whom files may still list. Since version 5.
     #[prost(message, repeated, tag = "24")]
     pub former_users: Vec<Reference>,
 }
@@ -338,7 +337,7 @@ by_id!(Group, Table::Group, |r| {
     let awaited = r.users.iter().filter(|user| user.id.is_none());
     keys.extend(awaited.map(|user| IndexKey::Shared(Shared::awaited(&user.kind, user.awaited()), r.id())));
     let bound = r.users.iter().filter(|user| user.id.is_some());
-    keys.extend(bound.map(|user| IndexKey::Shared(Shared::awaited(LISTED, user.awaited()), r.id())));
+    keys.extend(bound.flat_map(Reference::names).map(|name| IndexKey::Shared(Shared::awaited(LISTED, name), r.id())));
     keys
 });
 

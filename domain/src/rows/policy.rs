@@ -66,7 +66,7 @@ by_id!(Policy, Table::Policy, |r| {
             None => Shared::awaited(&reference.kind, reference.awaited()),
         };
         keys.push(IndexKey::Shared(shared, r.id()));
-        let denied = reference.denies.then(|| Shared::awaited(&reference.kind, &reference.name));
+        let denied = reference.denied_names().map(|name| Shared::awaited(&reference.kind, name));
         let namesakes = reference.namesakes.iter().copied().map(Shared::Named);
         keys.extend(namesakes.chain(denied).map(|shared| IndexKey::Shared(shared, r.id())));
     }
@@ -109,14 +109,40 @@ pub struct Reference {
     /// The other users or groups that have had the name since it was written. They lose access too, but gain none.
     #[prost(message, repeated, tag = "7")]
     pub namesakes: Vec<Id>,
+    /// Earlier names of the object, which files may still have; the oldest first. Since version 5.
+    #[prost(string, repeated, tag = "8")]
+    pub former_names: Vec<String>,
     /// In a list of users: the end date of the membership; 0 for none. Since version 4.
     #[prost(uint64, tag = "40")]
     pub expires_ms: u64,
 }
 
 impl Reference {
+    /// Former names that a reference remembers.
+    const FORMER_NAMES_MAX: usize = 10;
+
+    /// Makes a name the newest of the former names.
+    pub(crate) fn remember(&mut self, name: &str) {
+        self.former_names.retain(|former| IndexKey::name(former) != IndexKey::name(name));
+        self.former_names.push(name.to_owned());
+        self.former_names.drain(..self.former_names.len().saturating_sub(Self::FORMER_NAMES_MAX));
+    }
+
     /// The name that the reference waits for, or that its object had when it was deleted.
     pub fn awaited(&self) -> &str {
         if self.last_name.is_empty() { &self.name } else { &self.last_name }
+    }
+
+    /// Every name by which it is known.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        let all = [&self.name, &self.last_name].into_iter().chain(&self.former_names);
+        all.map(String::as_str).filter(|name| !name.is_empty())
+    }
+
+    /// In a policy, the names that lose access: the written one, and those that the object has had since. `get` has
+    /// printed them in its place, and applying them has changed nothing.
+    pub(crate) fn denied_names(&self) -> impl Iterator<Item = &str> {
+        let since = self.former_names.iter().skip_while(|name| IndexKey::name(name) != IndexKey::name(&self.name));
+        std::iter::once(&self.name).chain(since.skip(1)).map(String::as_str).filter(|_| self.denies)
     }
 }

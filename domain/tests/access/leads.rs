@@ -5,7 +5,7 @@ use rand::{RngExt as _, SeedableRng};
 use selvedge_domain::{Body, testing};
 
 use crate::lifecycle::Allowed;
-use crate::steps::{self, Name, Place, Step};
+use crate::steps::{self, Place, Step};
 use crate::world::{World, compiled};
 
 /// The host of the delegated application.
@@ -27,7 +27,7 @@ fn sequences_with_a_team_lead_agree_with_the_model() {
 }
 
 /// Delegates an application to the leads that a YAML field names.
-pub fn delegation(leads: Name) -> Body {
+pub fn delegation(leads: &str) -> Body {
     testing::apply(compiled(format!(
         "{{kind: SegmentGroup, name: pay}}\n---\n\
          {{kind: Segment, name: db, hosts: [{HOST}], tcp: ['443'], connector_groups: [g], groups: [pay]}}\n---\n\

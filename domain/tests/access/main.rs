@@ -20,6 +20,7 @@ mod model;
 mod phones;
 mod restores;
 mod scopes;
+mod spellings;
 mod steps;
 mod world;
 

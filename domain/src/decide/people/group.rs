@@ -101,6 +101,7 @@ pub(crate) fn change_in(draft: &mut Draft, directory: Id, change: &ChangeGroup) 
         draft.emit(MembersChanged::event(draft.state, change.id, added, removed));
     }
     if let Some(name) = change.display_name.as_ref().filter(|_| is_renamed) {
+        reference::renamed(draft, change.id, &group.display_name);
         reference::appeared(draft, "Group", Some(directory), name);
         extend_denies(draft, change.id);
     }

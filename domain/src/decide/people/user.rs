@@ -89,14 +89,15 @@ pub(crate) fn update(
     }
     let is_renamed = user.user_name != fields.user_name;
     // A sync moves a leaver aside when an account is recreated, where other directories delete the user.
-    if is_renamed && draft.actor.kind == ActorKind::Directory && draft.state.supports(Feature::NameHandover) {
-        // The user keeps their ID, so the bar takes that of the next event, which creates nothing.
-        bar::keep(draft, &user, draft.next_id());
-        user_list::remember_name(draft, &user);
+    if is_renamed && draft.state.supports(Feature::NameHandover) {
+        let passes_on = draft.actor.kind == ActorKind::Directory;
+        if passes_on {
+            // The user keeps their ID, so the bar takes that of the next event, which creates nothing.
+            bar::keep(draft, &user, draft.next_id());
+        }
+        user_list::remember_name(draft, &user, passes_on);
     }
-    if is_renamed && draft.state.supports(Feature::OneGroupKind) {
-        user_list::remember_former_name(draft, &user);
-    }
+    let old_name = is_renamed.then(|| user.user_name.clone());
     // A leaver who is moved aside leaves their tests to whoever takes the name.
     let follows = is_renamed && fields.active && draft.state.supports(Feature::TestsFollowUsers);
     let tests = if follows { reference::tests_of(draft.state, &user) } else { Vec::new() };
@@ -130,7 +131,8 @@ pub(crate) fn update(
     if changes_hands {
         account::void(draft, id);
     }
-    if is_renamed {
+    if let Some(old_name) = old_name {
+        reference::renamed(draft, id, &old_name);
         reference::rename_in_tests(draft, id, tests);
         reference::appeared(draft, "User", Some(directory), &fields.user_name);
     }
@@ -147,7 +149,7 @@ pub(crate) fn delete(draft: &mut Draft, id: Id, version: Option<u64>) -> Result<
 
 pub(crate) fn remove(draft: &mut Draft, user: User) {
     bar::keep(draft, &user, user.id());
-    user_list::remember_name(draft, &user);
+    user_list::remember_name(draft, &user, true);
     let (id, name) = (user.id(), user.user_name);
     draft.emit(Event::Deleted(Deleted { table: Table::User as u32, id: Some(id), name: name.clone() }));
     reference::deleted(draft, "User", id, user.directory, &name);

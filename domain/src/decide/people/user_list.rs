@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::local_group;
 use crate::command::{PolicyReference, Rejected, RejectedCode};
+use crate::decide::policy::matching::{self, AddedDirectory};
 use crate::decide::policy::reference;
 use crate::decide::policy::rollback::Rollback;
 use crate::decide::{Draft, check_name, invalid, legacy, not_found};
@@ -181,20 +182,13 @@ pub(crate) fn delete(draft: &mut Draft, name: &str) -> Result<(), Rejected> {
 }
 
 /// The users of a list. Each name stays with the person who had it in the `old` list, or among the `stored` group's former
-/// names.
+/// members.
 fn listed(draft: &Draft, group: &spec::Group, old: &[Reference], stored: &Group) -> Result<Vec<Reference>, Rejected> {
     let written: Vec<PolicyReference> =
         group.users.iter().map(|name| PolicyReference { kind: "User".to_owned(), name: name.clone() }).collect();
-    let mut before = reference::matched(draft.state, old, &written);
-    // Invitations have chosen the spelling in a kept group.
-    for entries in [if stored.is_kept { old } else { &[] }, &stored.former_users] {
-        if !entries.is_empty() && before.contains(&None) {
-            match_spellings(draft.state, entries, &group.users, &mut before);
-        }
-    }
-    if draft.state.supports(Feature::OneGroupKind) && before.contains(&None) {
-        match_deleted(draft.state, old, &group.users, &mut before);
-    }
+    let added = AddedDirectory::ChangesNothing;
+    let mut before = matching::matched(draft.state, old, &written, added);
+    matching::match_spellings(draft.state, &stored.former_users, &[], &written, added, &mut before);
     let dates = super::end_date::of_members(group)?;
     let (mut users, mut seen) = (Vec::new(), BTreeSet::new());
     for (PolicyReference { kind, name }, before) in written.iter().zip(before) {
@@ -214,42 +208,6 @@ fn listed(draft: &Draft, group: &spec::Group, old: &[Reference], stored: &Group)
         }
     }
     Ok(users)
-}
-
-/// Gives the names that have no entry yet those of the remaining `old` entries that are only spelt differently.
-fn match_spellings<'a>(state: &State, old: &'a [Reference], names: &[String], found: &mut [Option<&'a Reference>]) {
-    let prefix = state.local_directory().map(|local| format!("{}/", local.name.to_lowercase()));
-    let folded = |name: &str| {
-        let name = name.to_lowercase();
-        prefix.as_ref().and_then(|prefix| name.strip_prefix(prefix)).map_or(name.clone(), str::to_owned)
-    };
-    let taken = BTreeSet::from_iter(found.iter().flatten().filter_map(|it| it.id));
-    let remaining = old.iter().filter(|it| it.id.is_some_and(|id| !taken.contains(&id)));
-    let by_name = BTreeMap::from_iter(remaining.flat_map(|it| [(folded(&it.name), it), (folded(it.awaited()), it)]));
-    for (name, place) in names.iter().zip(found).filter(|(_, place)| place.is_none()) {
-        *place = by_name.get(&folded(name)).copied();
-    }
-}
-
-/// Gives the names that have no entry yet those of deleted members, whatever their case and with or without the directory.
-fn match_deleted<'a>(state: &State, old: &'a [Reference], names: &[String], found: &mut [Option<&'a Reference>]) {
-    let mut by_name = BTreeMap::new();
-    for entry in old.iter().filter(|it| it.id.is_some() && !crate::policy::is_there(state, it)) {
-        let Some(directory) = entry.directory.and_then(|id| state.by_id::<Directory>(id)) else { continue };
-        let (prefix, last) = (format!("{}/", directory.name.to_lowercase()), entry.awaited().to_lowercase());
-        let bare = last.strip_prefix(&prefix).unwrap_or(&last);
-        for name in [bare.to_owned(), format!("{prefix}{bare}")] {
-            by_name.extend([((name.clone(), entry.directory), entry), ((name, None), entry)]);
-        }
-    }
-    if by_name.is_empty() {
-        return;
-    }
-    for (name, place) in names.iter().zip(found).filter(|(_, place)| place.is_none()) {
-        // A user of another directory is not a successor.
-        let directory = state.user_named(name).ok().and_then(|user| user.directory);
-        *place = by_name.get(&(name.to_lowercase(), directory)).copied();
-    }
 }
 
 /// Makes the members of a group those of its list. Returns the numbers of those who have left.
@@ -276,36 +234,29 @@ fn update_members(draft: &mut Draft, group: &Group) -> Vec<u32> {
     removed
 }
 
-/// Before a user gives up their name: the lists remember the directory and the last name, by which a namesake is recognised.
-pub(crate) fn remember_name(draft: &mut Draft, user: &User) {
+/// Before a user gives up their name: files that still have it go on meaning this user. If it `passes_on`, the lists
+/// also remember the directory, in which a namesake inherits their denies.
+pub(crate) fn remember_name(draft: &mut Draft, user: &User, passes_on: bool) {
     if !draft.is_cautious() {
         return;
     }
-    let lists = lists_of(draft.state, user);
     let names = reference::names_of(draft.state, user.directory, &user.user_name);
-    for mut list in lists {
-        // An earlier name that somebody else has now must go on denying them.
-        let has_successor = |listed: &Reference| {
-            listed.directory.is_some()
-                && draft.state.supports(Feature::NameHandover)
-                && reference::found(draft.state, listed, || true)
-                    .or_else(|| draft.state.user_id_named(listed.awaited()).ok())
-                    .is_some_and(|id| id != user.id())
-        };
-        for listed in list.users.iter_mut().filter(|listed| listed.id == user.id && !has_successor(listed)) {
-            listed.directory = user.directory;
+    for mut list in lists_of(draft.state, user) {
+        for listed in list.users.iter_mut().filter(|listed| listed.id == user.id) {
+            if draft.state.supports(Feature::Spellings) {
+                for name in [std::mem::take(&mut listed.last_name), user.user_name.clone()] {
+                    if !name.is_empty() {
+                        listed.remember(&name);
+                    }
+                }
+            }
+            if passes_on {
+                listed.directory = user.directory;
+            }
             if !names.iter().any(|name| IndexKey::name(name) == IndexKey::name(&listed.name)) {
                 listed.last_name.clone_from(&user.user_name);
             }
         }
-        draft.emit(Event::GroupPut(list));
-    }
-}
-
-/// Before a user is renamed: files that still have the name go on meaning this user.
-pub(crate) fn remember_former_name(draft: &mut Draft, user: &User) {
-    for mut list in lists_of(draft.state, user) {
-        local_group::remember(&mut list, local_group::listed(user));
         draft.emit(Event::GroupPut(list));
     }
 }
@@ -325,9 +276,11 @@ impl State {
             return Vec::new();
         }
         let names = reference::names_of(self, user.directory, &user.user_name);
+        let has_all_names = self.supports(Feature::Spellings);
+        let is_own = |listed: &str| names.iter().any(|name| IndexKey::name(name) == IndexKey::name(listed));
         let is_namesake = |listed: &Reference| {
             listed.directory.is_none_or(|directory| Some(directory) == user.directory)
-                && names.iter().any(|name| IndexKey::name(name) == IndexKey::name(listed.awaited()))
+                && if has_all_names { listed.names().any(is_own) } else { is_own(listed.awaited()) }
                 && listed.id.is_some_and(|id| {
                     let has_given_it_up =
                         listed.directory.is_some() && id != user.id() && self.supports(Feature::NameHandover);
@@ -337,7 +290,8 @@ impl State {
         let lists = names
             .iter()
             .flat_map(|name| self.ids_sharing(Table::Group, &Shared::awaited(LISTED, name)).collect::<Vec<_>>());
-        lists
+        BTreeSet::from_iter(lists)
+            .into_iter()
             .filter(|id| {
                 !own.contains(id) && self.by_id::<Group>(*id).is_some_and(|list| list.users.iter().any(is_namesake))
             })
@@ -440,7 +394,7 @@ mod tests {
         let put = PutDirectory { name: "partner".into(), token_sha256: vec![7; 32] };
         let partner = Actor::directory(replica.done(owner.clone(), Body::PutDirectory(put))[0], 1);
         let other = replica.done(partner, Body::CreateUser(user("ann")))[0];
-        replica.done(owner, group("oncall", &["ann"]));
+        replica.done(owner, group("oncall", &["demo/ann", "partner/ann"]));
         assert_eq!(members(&replica, "oncall"), [other]);
     }
 

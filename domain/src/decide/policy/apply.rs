@@ -1,8 +1,10 @@
 //! Applies a transaction of configuration objects: all or nothing.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use super::delegation::{self, lead};
+use super::matching::{self, AddedDirectory};
 use super::rollback::Rollback;
 use super::{portal, publish, reference, revision};
 use crate::Feature;
@@ -17,6 +19,7 @@ use crate::event::{Deleted, Event};
 use crate::id::Id;
 use crate::limits::{APPLY_OBJECTS_MAX, Limit, REASON_CHARS_MAX};
 use crate::name::{Host, Pattern};
+use crate::policy::is_there;
 use crate::rows::{self, Reference, Row, Transport};
 use crate::spec::{self, HealthChecks, Key, Kind, Object};
 use crate::state::{IndexKey, State, Table, TableSnapshot};
@@ -482,9 +485,19 @@ fn owners(state: &State, segment: &str, names: &[String]) -> Result<Vec<Referenc
     let old = state.find::<rows::Segment>(IndexKey::name(segment)).map(|row| row.owners).unwrap_or_default();
     let written = |name: &String| PolicyReference { kind: "Group".to_owned(), name: name.clone() };
     let written: Vec<PolicyReference> = names.iter().map(written).collect();
-    let before = reference::matched(state, &old, &written);
+    let before = matching::matched(state, &old, &written, AddedDirectory::BindsAfresh);
+    let directories = LazyCell::new(|| matching::Directories::of(state));
     let owner = |(written, before): (&PolicyReference, Option<&Reference>)| {
-        let owner = reference::refer(state, before, "Group", &written.name, || false).map_err(|_| {
+        // A deleted group leaves its place to one of its own directory, unless an administrator has chosen another.
+        let before = match before {
+            Some(deleted) if state.supports(Feature::Spellings) && !is_there(state, deleted) => {
+                let is_chosen =
+                    directories.split(&written.name).0.is_some() || matching::is_created_here(state, written);
+                (!is_chosen).then(|| Reference { id: None, ..deleted.clone() })
+            }
+            other => other.cloned(),
+        };
+        let owner = reference::refer(state, before.as_ref(), "Group", &written.name, || false).map_err(|_| {
             let name = &written.name;
             invalid(format!("segment `{segment}`: several directories have group `{name}`: write `directory/{name}`"))
         })?;

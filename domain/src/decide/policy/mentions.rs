@@ -19,7 +19,7 @@ impl Mentions {
         let mut found = Self::default();
         for policy in state.rows::<Policy>() {
             for reference in policy.references.iter().filter(|it| it.id.is_none() || it.denies) {
-                found.add([reference.name.as_str(), reference.awaited()], policy.id());
+                found.add(reference.names(), policy.id());
             }
             found.add(policy.tests.iter().flat_map(|test| &test.groups).map(String::as_str), policy.id());
             if policy.template.contains("\"getTag\"") {

@@ -9,6 +9,7 @@ pub(super) mod former_names;
 #[cfg(test)]
 mod lifecycle_tests;
 pub(super) mod managed;
+pub(super) mod matching;
 mod mentions;
 #[cfg(test)]
 mod namesake_tests;

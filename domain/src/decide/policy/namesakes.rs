@@ -3,12 +3,13 @@
 //! **Invariant:** a name that takes access away covers every user or group that has had this name since the policy named it,
 //! and every namesake of the one that it is bound to. Renaming lifts nothing. A qualified name stays within its directory.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use super::matching::Directories;
 use crate::policy::{Effects, resolve};
 use crate::rows::{Directory, Group, Policy, Reference, User};
 use crate::state::{IndexKey, Shared, Table};
-use crate::{Id, State};
+use crate::{Feature, Id, State};
 
 /// Marks the names in a policy that can take access away, and finds their namesakes.
 pub(crate) fn begin(state: &State, policy: &mut Policy) {
@@ -29,16 +30,37 @@ pub(crate) fn inherit(reference: &mut Reference, before: Option<&Reference>) {
     }
 }
 
+/// Where `corp/ann` replaces a denied `ann`, carries over those of that directory, who may have other names by now.
+pub(crate) fn inherit_narrowed(state: &State, references: &mut [Reference], old: &[Reference]) {
+    if !state.supports(Feature::Spellings) || !references.iter().any(|reference| reference.name.contains('/')) {
+        return;
+    }
+    let denied = old.iter().filter(|it| it.denies).flat_map(|it| it.names().map(move |name| (name, it)));
+    let by_name = BTreeMap::from_iter(denied.map(|(name, it)| ((it.kind.clone(), name.to_lowercase()), it)));
+    let directories = Directories::of(state);
+    for reference in references {
+        let (Some(directory), bare) = directories.split(&reference.name) else { continue };
+        let Some(wider) = by_name.get(&(reference.kind.clone(), bare)) else { continue };
+        let is_within = |id: &Id| {
+            let one = Reference { kind: wider.kind.clone(), id: Some(*id), ..Reference::default() };
+            directories.may_have(state, directory, &one)
+        };
+        reference.namesakes.extend(wider.namesakes.iter().chain(&wider.id).copied().filter(is_within));
+    }
+}
+
 /// Adds new namesakes and drops deleted ones. Returns true if that changes the policy.
 pub(crate) fn update(state: &State, policy: &mut Policy) -> bool {
     let mut is_changed = false;
     for reference in policy.references.iter_mut().filter(|reference| reference.denies) {
         let Some(table) = table_of(&reference.kind) else { continue };
         let mut namesakes = reference.namesakes.clone();
-        namesakes.extend(resolve(state, &reference.kind, &reference.name));
-        namesakes.extend(state.all_named(table, &reference.name));
-        if table == Table::Group {
-            namesakes.extend(named_in_source(state, &reference.name));
+        for name in reference.denied_names() {
+            namesakes.extend(resolve(state, &reference.kind, name));
+            namesakes.extend(state.all_named(table, name));
+            if table == Table::Group {
+                namesakes.extend(named_in_source(state, name));
+            }
         }
         if !reference.name.contains('/') {
             let group = reference.id.and_then(|id| state.group_head(id)).map(|group| group.display_name);

@@ -4,8 +4,9 @@
 //! forbids them also forbids the later one.
 //! **Invariant:** a reference to an object that a directory deleted waits for a new one in that directory only.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use super::matching::{AddedDirectory, matched};
 use super::{namesakes, revision};
 use crate::command::{ActorKind, CompiledPolicy, PolicyReference, Rejected, RejectedCode};
 use crate::decide::people::user_list;
@@ -45,7 +46,7 @@ pub(crate) fn put_policy(
     let known = restored.as_ref().or(old.as_ref().map(|old| &old.references)).map_or(&[][..], Vec::as_slice);
     let mut before = match draft.state.version() {
         ..WAITING_SINCE => vec![None; compiled.references.len()],
-        _ => matched(draft.state, known, &compiled.references),
+        _ => matched(draft.state, known, &compiled.references, AddedDirectory::BindsAfresh),
     };
     let effects = Effects::of(&compiled.template);
     super::former_names::match_denied(draft.state, known, compiled, &effects, &mut before);
@@ -109,11 +110,13 @@ pub(crate) fn put_policy(
     };
     if draft.state.supports(Feature::NamesakeDenies) {
         // These differ from `before` in a rollback.
-        let current = matched(draft.state, old.as_ref().map_or(&[], |old| &old.references), &compiled.references);
+        let stored = old.as_ref().map_or(&[][..], |old| &old.references);
+        let current = matched(draft.state, stored, &compiled.references, AddedDirectory::BindsAfresh);
         for ((reference, before), current) in row.references.iter_mut().zip(before).zip(current) {
             namesakes::inherit(reference, before);
             namesakes::inherit(reference, current);
         }
+        namesakes::inherit_narrowed(draft.state, &mut row.references, stored);
         namesakes::begin(draft.state, &mut row);
     }
     draft.ids.push(row.id());
@@ -137,27 +140,6 @@ fn waiting(kind: &str, written: &str) -> Reference {
     Reference { kind: kind.to_owned(), name: written.to_owned(), ..Reference::default() }
 }
 
-/// For each name in the new text of a policy, its reference in the old one: matched first by the object's current name,
-/// then by the name as written. No two names share a reference.
-pub(crate) fn matched<'a>(state: &State, old: &'a [Reference], new: &[PolicyReference]) -> Vec<Option<&'a Reference>> {
-    let by = |name_of: &dyn Fn(&Reference) -> String| -> BTreeMap<(&'a str, String), usize> {
-        old.iter().enumerate().map(|(at, reference)| ((reference.kind.as_str(), name_of(reference)), at)).collect()
-    };
-    let (by_now, by_written) = (by(&|reference| name_now(state, reference)), by(&|reference| reference.name.clone()));
-    let mut found = vec![None; new.len()];
-    let mut taken = BTreeSet::new();
-    for names in [by_now, by_written] {
-        for (place, PolicyReference { kind, name }) in found.iter_mut().zip(new) {
-            let at = names.get(&(kind.as_str(), name.clone())).copied();
-            if let Some(at) = at.filter(|at| place.is_none() && !taken.contains(at)) {
-                taken.insert(at);
-                *place = old.get(at);
-            }
-        }
-    }
-    found
-}
-
 /// Resolves a name in a policy, which referred to `before` until now.
 pub(crate) fn refer(
     state: &State,
@@ -168,7 +150,7 @@ pub(crate) fn refer(
 ) -> Result<Reference, Unnamed> {
     let kept = |before: &Reference| {
         let last_name = if before.awaited() == written { String::new() } else { before.awaited().to_owned() };
-        Reference { name: written.to_owned(), last_name, ..before.clone() }
+        Reference { last_name, ..respelt(state, before, written) }
     };
     let there = before.filter(|before| is_there(state, before));
     if kind == "User" || (kind == "Workload" && there.is_none()) {
@@ -200,6 +182,18 @@ pub(crate) fn refer(
     }
 }
 
+/// A reference under the name that a file has for it now. Older files may still have the previous one.
+pub(crate) fn respelt(state: &State, before: &Reference, written: &str) -> Reference {
+    let mut reference = Reference { name: written.to_owned(), ..before.clone() };
+    if before.name != written
+        && IndexKey::name(&before.name) != IndexKey::name(written)
+        && state.supports(Feature::Spellings)
+    {
+        reference.remember(&before.name);
+    }
+    reference
+}
+
 /// Returns true if two policies differ at most in the names of the same objects.
 fn is_same(state: &State, old: &Policy, new: &Policy) -> bool {
     let same_object = |(old, new): (&Reference, &Reference)| {
@@ -221,6 +215,39 @@ fn is_same(state: &State, old: &Policy, new: &Policy) -> bool {
         && (old.mode, &old.template, old.references.len()) == (new.mode, &new.template, new.references.len())
         && old.references.iter().zip(&new.references).all(same_object)
         && (old.source == new.source || without_names(&old.source) == without_names(&new.source))
+}
+
+/// After a user or a directory's group was renamed: policies remember the old name, unless it is the one that they have.
+/// Files may have it although no policy does, because applying the current name changes nothing.
+pub(crate) fn renamed(draft: &mut Draft, id: Id, old_name: &str) {
+    if !draft.state.supports(Feature::Spellings) {
+        return;
+    }
+    let mut policies: Vec<Policy> = draft.state.sharing(&Shared::Named(id));
+    policies.retain_mut(|policy| {
+        let mut is_changed = false;
+        for reference in policy.references.iter_mut().filter(|reference| reference.id == Some(id)) {
+            let written = reference.name.clone();
+            let is_directory = |name: &str| draft.state.find_id(Table::Directory, &IndexKey::name(name)).is_some();
+            let former = match written.split_once('/') {
+                Some((directory, _)) if is_directory(directory) => format!("{directory}/{old_name}"),
+                _ => old_name.to_owned(),
+            };
+            if IndexKey::name(&former) == IndexKey::name(&written) {
+                continue;
+            }
+            if !reference.former_names.iter().any(|name| IndexKey::name(name) == IndexKey::name(&written)) {
+                reference.remember(&written);
+            }
+            reference.remember(&former);
+            is_changed = true;
+        }
+        if is_changed {
+            namesakes::update(draft.state, policy);
+        }
+        is_changed
+    });
+    put_all(draft, policies);
 }
 
 /// After a user, group or workload was deleted: policies that refer to it wait for a new one of the same name, unless that could

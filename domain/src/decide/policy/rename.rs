@@ -201,8 +201,8 @@ fn check_group_name(
         return Err(taken("group", new));
     }
     let has_name = |it: &Reference| {
-        let names = [it.name.as_str(), it.awaited()];
-        it.kind == "Group" && names.iter().any(|name| is_same(state.without_local_prefix(name), new))
+        let mut names = [it.name.as_str(), it.awaited()].into_iter().chain(it.denied_names());
+        it.kind == "Group" && names.any(|name| is_same(state.without_local_prefix(name), new))
     };
     let would_cover = |it: &Reference| {
         (it.id.is_none() || it.denies) && it.id != group.id && !it.namesakes.contains(&group.id()) && has_name(it)

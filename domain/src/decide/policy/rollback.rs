@@ -69,12 +69,12 @@ impl Rollback {
         let mut users = self.references(now, &stored_name, (then, current.clone()), |group: Group| group.users);
         // A name that a member has given up since goes on denying whoever has it now.
         let current = current.filter(|_| now.supports(Feature::NameHandover));
-        let renamed =
-            current.into_iter().flat_map(|it| it.users).filter(|it| it.directory.is_some() && is_there(now, it));
+        let renamed = current.into_iter().flat_map(|it| it.users).filter(|it| !it.former_names.is_empty());
         let renamed = BTreeMap::from_iter(renamed.map(|it| (it.id, it)));
         for listed in &mut users {
             if let Some(later) = renamed.get(&listed.id) {
                 listed.directory = later.directory;
+                listed.former_names.clone_from(&later.former_names);
                 listed.last_name = later.awaited().to_owned();
             }
         }

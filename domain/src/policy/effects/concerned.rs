@@ -244,10 +244,12 @@ impl Concerned {
         // A list takes access away from the namesakes of its former members.
         for (at, list) in changed::<Group>(sides) {
             let state = sides[at].state;
-            let is_former = |it: &&Reference| !is_there(state, it) || it.id != state.user_id_named(it.awaited()).ok();
-            for listed in list.users.iter().filter(is_former) {
-                let named = state.all_named(Table::User, listed.awaited()).into_iter();
-                for user in named.chain(state.user_id_named(listed.awaited())) {
+            let names = list.users.iter().flat_map(|it| it.names().map(move |name| (it, name)));
+            let is_former =
+                |(it, name): &(&Reference, &str)| it.id != state.user_id_named(name).ok() || !is_there(state, it);
+            for (_, name) in names.filter(is_former) {
+                let named = state.all_named(Table::User, name).into_iter();
+                for user in named.chain(state.user_id_named(name)) {
                     self.add_members(sides, list.id(), &Audience::only(Principal::User(user)));
                 }
             }

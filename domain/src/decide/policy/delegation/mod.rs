@@ -11,6 +11,7 @@ mod restrictions;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::apply::put_row;
+use super::matching::{self, AddedDirectory};
 use super::reference;
 use super::rollback::Rollback;
 use crate::command::PolicyReference;
@@ -114,12 +115,12 @@ fn leads(earlier: &State, state: &State, new: &spec::Delegation) -> Result<Vec<R
     let old = earlier.find::<Delegation>(IndexKey::name(&new.name)).map_or_else(Vec::new, |row| row.leads);
     let names = new.users.iter().map(|name| ("User", name)).chain(new.groups.iter().map(|name| ("Group", name)));
     let written: Vec<_> = names.map(|(kind, name)| PolicyReference { kind: kind.into(), name: name.clone() }).collect();
-    let before = reference::matched(earlier, &old, &written);
+    let before = matching::matched(earlier, &old, &written, AddedDirectory::ChangesNothing);
     let mut leads = Vec::new();
-    for (PolicyReference { kind, name }, before) in written.into_iter().zip(before) {
+    for (written, before) in written.into_iter().zip(before) {
         // Only administrators create such a group, so it may replace a deleted one, as it does in a rollback.
-        let is_created_here = kind == "Group" && state.group_named(&name).is_ok_and(|group| !group.is_pushed());
-        let before = before.filter(|before| !is_created_here || is_there(state, before));
+        let before = before.filter(|before| is_there(state, before) || !matching::is_created_here(state, &written));
+        let PolicyReference { kind, name } = written;
         let id = match before.and_then(|before| before.id).map_or_else(|| resolve(state, &kind, &name), Ok) {
             Ok(id) => id,
             Err(Unnamed::Unknown) => return Err(not_found(&kind.to_lowercase(), &name)),
@@ -127,7 +128,10 @@ fn leads(earlier: &State, state: &State, new: &spec::Delegation) -> Result<Vec<R
                 return Err(invalid(format!("several directories have {kind} `{name}`: write `directory/{name}`")));
             }
         };
-        leads.push(Reference { kind, id: Some(id), name, ..Reference::default() });
+        leads.push(match before {
+            Some(before) => reference::respelt(state, before, &name),
+            None => Reference { kind, id: Some(id), name, ..Reference::default() },
+        });
     }
     Ok(leads)
 }
