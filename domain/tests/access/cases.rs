@@ -72,6 +72,19 @@ fn a_deny_that_loses_its_directory_covers_every_directory() {
 }
 
 #[test]
+fn a_deny_whose_new_spelling_the_released_rules_ignored_follows_the_file_once_that_is_applied_again() {
+    let [qualified, bare] = ["demo/sales", "sales"].map(|name| Apply(Deny("two", Group(name))));
+    let start = [AddUser("ann", "", true), qualified, PushGroup("demo/sales", false), NewScimToken("local"), bare];
+    holds(0, &[&start[..], &[Finalise, PushGroup("local/sales", true), bare]].concat());
+}
+
+#[test]
+fn a_restore_lists_the_deletion_of_the_group_that_overrides_a_denied_claim() {
+    let start = [Apply(Provider("demo", "one", true, 3_600)), PushUser("demo/ann"), Apply(Deny("one", Claim("temps")))];
+    holds(0, &[&start[..], &[PushGroup("demo/sales", false), DeletePushedGroup("demo/sales")]].concat());
+}
+
+#[test]
 fn disabling_a_group_lifts_no_deny_on_the_attribute() {
     let disable = |disabled| DisableObject(selvedge_domain::spec::Kind::Group, "temps", disabled);
     let start = [Apply(Provider("demo", "one", true, 3_600)), AddUser("ann", "temps", false), Accept(0)];

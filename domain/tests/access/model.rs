@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use selvedge_domain::command::SetPhoneAccess;
 use selvedge_domain::credential::CredentialKind;
-use selvedge_domain::rows::{Account, AdminRole, Directory, Group, Login, User};
+use selvedge_domain::rows::{Account, AdminRole, Directory, Group, Login, Policy, User};
 use selvedge_domain::spec::Kind;
+use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Actor, Id, State};
 
 use crate::steps::{Name, Object, Place, Target};
@@ -20,6 +21,8 @@ pub struct Model {
     pub objects: Objects,
     /// For each deny: the users or groups that have had the name in it since it was applied.
     pub named: BTreeMap<Name, BTreeSet<Id>>,
+    /// For denies from before an upgrade: the stored name. The released rules ignored another spelling of it.
+    stored_names: BTreeMap<Name, String>,
     /// Groups that came over SCIM.
     pub pushed: BTreeSet<Id>,
     pub credentials: Vec<Credential>,
@@ -91,7 +94,8 @@ impl Model {
             _ => {}
         }
         let (kind, name) = object.key();
-        if self.objects.insert((kind, name.to_lowercase()), object) != Some(object) {
+        let was_ignored = kind == Kind::Policy && self.stored_names.remove(name).is_some();
+        if self.objects.insert((kind, name.to_lowercase()), object) != Some(object) || was_ignored {
             self.named.remove(name);
         }
     }
@@ -106,6 +110,18 @@ impl Model {
     /// Forgets what the released rules did not record.
     pub fn upgraded(&mut self, state: &State) {
         self.named.clear();
+        for object in self.objects.values() {
+            let Object::Deny(
+                policy,
+                Target::Group(name) | Target::GroupInList(name) | Target::User(name) | Target::UserInCedar(name),
+            ) = *object
+            else {
+                continue;
+            };
+            let stored = state.find::<Policy>(IndexKey::name(policy)).into_iter().flat_map(|it| it.references);
+            let mut stored = stored.filter(|it| it.denies && it.name != "nobody").map(|it| it.name);
+            self.stored_names.extend(stored.find(|stored| stored != name).map(|stored| (policy, stored)));
+        }
         self.joined.values_mut().for_each(|end_ms| *end_ms = u64::MAX);
         for it in &mut self.credentials {
             it.end_ms = u64::MAX;
@@ -132,6 +148,9 @@ impl Model {
         for object in self.objects.values() {
             let Object::Deny(policy, target) = *object else { continue };
             let named = self.named.entry(policy).or_default();
+            let stored = self.stored_names.get(policy);
+            let is_called =
+                |written, directory, name: &str| is_called(stored.map_or(written, String::as_str), directory, name);
             match target {
                 Target::Group(name) | Target::GroupInList(name) => named.extend(
                     state

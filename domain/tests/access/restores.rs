@@ -5,7 +5,7 @@ use selvedge_domain::decide::{BeginEpoch, Beyond, VERSION};
 use selvedge_domain::evidence::Evidence;
 use selvedge_domain::policy::effects::{Certainty, Direction, IndexedState, Target, compare};
 use selvedge_domain::policy::{PolicyIndex, profiles};
-use selvedge_domain::rows::{Device, Policy, Token, User};
+use selvedge_domain::rows::{Device, Group, Policy, Token, User};
 use selvedge_domain::segment::SegmentIndex;
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::testing::{self, NODE};
@@ -14,6 +14,8 @@ use serde_json::{Value, json};
 
 /// Restores that are tried for one sequence.
 const POINTS: usize = 2;
+/// A sequence with at most so many changes is restored to before each.
+const SHORT: usize = 5;
 
 #[derive(Default)]
 pub struct Restores {
@@ -39,8 +41,12 @@ impl Restores {
     pub fn violation(&self, lost: &State) -> Option<String> {
         let (segments, policies) = (SegmentIndex::default(), PolicyIndex::default());
         let indexed = IndexedState::new(lost, &segments, &policies);
-        for byte in lost.state_hash().into_iter().take(POINTS) {
-            let later = &self.steps[usize::from(byte).checked_rem(self.steps.len())?..];
+        let points = match self.steps.len() {
+            count @ ..=SHORT => Vec::from_iter(0..count),
+            count => lost.state_hash().into_iter().take(POINTS).map(|byte| usize::from(byte) % count).collect(),
+        };
+        for point in points {
+            let later = &self.steps[point..];
             let saved = &later[0].0;
             let mut sources = ["state", "events", "records"].map(|name| (name, Evidence::default()));
             sources[0].1.read_state(saved, lost);
@@ -131,6 +137,19 @@ fn unnamed(lost: &State, indexed: &IndexedState<'_>, restored: &State, beyond: &
             let is_by_claims =
                 cause.permits.is_empty() && !cause.denies.is_empty() && cause.denies.iter().all(reads_claims);
             if lacks_claim && !cause.status && is_by_claims {
+                continue;
+            }
+            // The provider's claim `groups` counts only while the directory pushes no group.
+            let directory = restored.by_id::<User>(principal.id()).and_then(|user| user.directory);
+            let pushed = |state: &State| {
+                Vec::from_iter(state.rows::<Group>().filter(|it| it.is_pushed() && it.directory == directory))
+            };
+            let is_deletion_listed = |group: &Group| is_listed(&format!("({}) was deleted", group.id()));
+            if is_by_claims
+                && !cause.status
+                && pushed(lost).is_empty()
+                && pushed(restored).iter().any(is_deletion_listed)
+            {
                 continue;
             }
             let users = [lost, restored].into_iter().filter_map(|it| it.by_id::<User>(principal.id()));

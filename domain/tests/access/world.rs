@@ -47,7 +47,8 @@ pub struct World {
 impl World {
     pub fn after(steps: &[Step]) -> Self {
         let is_released = steps.iter().any(|step| matches!(step, Step::Finalise));
-        Self::of_version(if is_released { 3 } else { VERSION }, is_released, steps)
+        let released = if steps.iter().any(|step| matches!(step, Step::FromVersion4)) { 4 } else { 3 };
+        Self::of_version(if is_released { released } else { VERSION }, is_released, steps)
     }
 
     /// If it `upgrades`, the properties that need new rules hold only afterwards.
@@ -370,6 +371,7 @@ impl World {
                 self.admin(Body::RaiseMinVersion(RaiseMinVersion { version: VERSION }))?;
                 self.model.upgraded(&self.replica.state);
             }
+            Step::FromVersion4 => {}
             Step::RevokeDevice(number, deletes) => {
                 let device = Subject::Device(device(number)?);
                 self.admin(Body::Revoke(Revoke { subject: Some(device) }))?;
