@@ -279,7 +279,8 @@ pub struct Group {
     /// Pruning leaves it alone. Since version 5. A new field must have a lower tag: see `state/long_lists.rs`.
     #[prost(bool, tag = "23")]
     pub is_kept: bool,
-    /// Those who were removed from a group of administrators or leads, whom files may still list. Since version 5.
+    /// Entries that files may still list: those that were removed from a group of administrators or leads, and those whose
+    /// name was given to a successor. Since version 5.
     #[prost(message, repeated, tag = "24")]
     pub former_users: Vec<Reference>,
 }

@@ -238,6 +238,42 @@ fn a_successor_can_be_added_or_released_however_the_list_spells_the_name() {
 }
 
 #[test]
+fn removing_a_successor_from_a_group_lifts_its_denies_whatever_became_of_the_member() {
+    for later in [&[][..], &[Step::Rename], &[Step::Delete]] {
+        let steps = [Step::Rename, Step::Successors].iter().chain(later);
+        let mut story = steps.fold(Story::new(Place::Group, false), |story, step| story.after(*step).unwrap());
+        let user = story.successors[0];
+        assert_eq!(allowed(&story.replica, &[user]), []);
+        let change = Some(UserChange::Groups(GroupChanges { add: Vec::new(), remove: vec!["list".into()] }));
+        story.replica.done(story.replica.owner(), Body::ChangeUser(ChangeUser { user, change }));
+        assert_eq!(allowed(&story.replica, &[user, story.user]), [user], "{later:?}");
+        if !story.is_deleted {
+            story.after(Step::Reapply).unwrap();
+        }
+    }
+}
+
+#[test]
+fn the_denies_of_a_group_cover_whoever_gets_the_name_of_a_local_member() {
+    use crate::steps::Step::{AddUser, Apply, RenameUser};
+    use crate::steps::{Object::Deny, Target::Group};
+
+    let steps = [AddUser("ann", "temps", false), Apply(Deny("one", Group("temps"))), RenameUser("local/ann", "bea")];
+    let replica = crate::world::World::after(&[&steps[..], &[AddUser("ann", "", false)]].concat()).replica;
+    assert_eq!(allowed(&replica, &[replica.state.user_named("ann").unwrap().id.unwrap()]), []);
+}
+
+#[test]
+fn an_allow_rule_that_goes_back_to_a_name_which_has_changed_hands_is_reported() {
+    let mut story = Story::new(Place::Allow, false).after(Step::Rename).unwrap().after(Step::Successors).unwrap();
+    apply(&mut story.replica, Place::Allow, "bea, bob");
+    apply(&mut story.replica, Place::Allow, "ann, bob");
+    story.check();
+    let policy: Policy = story.replica.state.find(IndexKey::name("p")).unwrap();
+    assert_eq!(policy::mistaken(&story.replica.state, &policy).count(), 1);
+}
+
+#[test]
 fn a_member_who_returns_by_a_rollback_after_their_deletion_has_no_successor() {
     let mut story = Story::new(Place::Group, false);
     let restores = Some(policy::revision(&story.replica.state));
@@ -293,6 +329,11 @@ fn no_other_directory_takes_the_place_of_a_deleted_group() {
                 assert_eq!(named(&replica), [Some(successor), Some(successor), Some(id)]);
                 put(&mut replica, owned("partner/heads"));
                 assert_eq!(named(&replica)[0], Some(stranger));
+                replica.done(partner.clone(), Body::DeleteGroup(DeleteGroup { id: stranger, version: None }));
+                replica.done(demo.clone(), Body::DeleteGroup(DeleteGroup { id: successor, version: None }));
+                put(&mut replica, owned("heads"));
+                let pushed_again = push_group(&mut replica, &partner, "heads", &[]);
+                assert_eq!(named(&replica)[0], Some(pushed_again));
             }
         }
     }

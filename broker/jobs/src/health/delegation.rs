@@ -25,6 +25,7 @@ pub fn warnings(before: &State, after: &State, objects: &[&Object]) -> Vec<Strin
         let is_written = objects.iter().any(|object| matches!(object, Object::Delegation(it) if it.name == row.name));
         let gone = row.leads.iter().filter(|lead| !is_there(after, lead) && (is_written || is_there(before, lead)));
         warnings.extend(gone.map(|lead| format!("{}: {}", deleted(before, &row, lead), cure(&row))));
+        warnings.extend(row.leads.iter().filter(|_| is_written).filter_map(|lead| renamed(after, &row, lead)));
     }
     let may_appoint = objects.iter().any(|object| matches!(object, Object::Delegation(_) | Object::Group(_)));
     if may_appoint && after.count(Table::Delegation) > 0 {
@@ -36,6 +37,22 @@ pub fn warnings(before: &State, after: &State, objects: &[&Object]) -> Vec<Strin
 fn deleted(state: &State, delegation: &Delegation, lead: &Reference) -> String {
     let kind = lead.kind.to_lowercase();
     format!("the deleted {kind} `{}` no longer leads delegation `{}`", name_now(state, lead), delegation.name)
+}
+
+/// Warns if somebody else has the name under which a lead is listed.
+fn renamed(state: &State, delegation: &Delegation, lead: &Reference) -> Option<String> {
+    let holder = match lead.kind.as_str() {
+        "User" => state.user_named(&lead.name).ok()?.id,
+        _ => state.group_id_named(&lead.name).ok(),
+    };
+    (holder != lead.id && is_there(state, lead)).then(|| {
+        let (written, current) = (&lead.name, name_now(state, lead));
+        format!(
+            "delegation `{}`: `{written}` still means the lead who is now called `{current}`: to replace them, list \
+             both names once, then remove `{current}`",
+            delegation.name
+        )
+    })
 }
 
 fn cure(delegation: &Delegation) -> String {
@@ -165,6 +182,31 @@ mod tests {
             let warning = warned(&mut replica, Apply { puts: objects(&yaml), ..Apply::default() });
             assert_eq!(warning.split(['(', ')']).nth(1), aliases, "{yaml}");
         }
+    }
+
+    #[test]
+    fn a_lead_whose_name_has_changed_hands_is_reported_and_can_be_replaced() {
+        use selvedge_domain::command::ReplaceUser;
+
+        let mut replica = Replica::new();
+        replica.done(replica.owner(), apply(group_objects()));
+        let id = replica.user("ann");
+        let put = |users: &str| {
+            let yaml = DELEGATION.replace("groups: [leads]", &format!("users: [{users}]"));
+            Apply { puts: objects(&yaml), ..Apply::default() }
+        };
+        assert_eq!(warned(&mut replica, put("ann")), "");
+        let fields = selvedge_domain::testing::user("bea");
+        replica.done(replica.directory(), Body::ReplaceUser(ReplaceUser { id, version: None, fields }));
+        let successor = replica.user("ann");
+        assert!(
+            warned(&mut replica, put("demo/ann")).contains("`demo/ann` still means the lead who is now called `bea`")
+        );
+        for users in ["bea, ann", "ann"] {
+            assert_eq!(warned(&mut replica, put(users)), "");
+        }
+        let leads = replica.state.rows::<Delegation>().next().unwrap().leads;
+        assert_eq!(Vec::from_iter(leads.iter().filter_map(|lead| lead.id)), [successor]);
     }
 
     #[test]

@@ -10,12 +10,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::local::{self, conflict};
+use super::successors::Successors;
 use super::{group, user_list};
 use crate::command::{ChangeGroup, GroupChanges, GroupFields};
-use crate::decide::policy::{reference, revision};
+use crate::decide::policy::revision;
 use crate::decide::{Draft, check_name, invalid, legacy, not_found};
 use crate::end_date::has_passed;
 use crate::limits::{GROUP_CHANGES_MAX, GROUP_USERS_MAX, LISTED_USERS_MAX};
+use crate::policy::is_there;
 use crate::rows::{AdminRole, Group, Reference, User};
 use crate::state::{IndexKey, Table, Unnamed};
 use crate::{Event, Feature, Id, Rejected, RejectedCode, State, spec};
@@ -61,13 +63,9 @@ pub(crate) fn add_new_users(draft: &mut Draft, written: &str, users: &[&User]) -
         return group::change_in(draft, directory, &ChangeGroup { id: group.id(), add, ..Default::default() });
     }
     // Each takes the place of a deleted user of the same name.
-    let names = BTreeSet::from_iter(users.iter().flat_map(|user| spellings(draft.state, user)));
     let before = group.users.len();
-    group.users.retain(|it| {
-        it.directory != first.directory
-            || !names.contains(&it.awaited().to_ascii_lowercase())
-            || crate::policy::is_there(draft.state, it)
-    });
+    let successors = Successors::new(draft.state, users);
+    group.users.retain(|it| !successors.follow(it) || is_there(draft.state, it));
     let mut members: BTreeSet<_> = group.users.iter().map(|it| it.id).collect();
     group.users.extend(users.iter().copied().filter(|user| members.insert(user.id)).map(listed));
     store_list(draft, group, before)
@@ -158,14 +156,9 @@ fn set_member(draft: &mut Draft, group: Group, user: &User, joins: bool) -> Resu
     }
     // The user takes the place of a deleted one of the same name, or leaves the denies that came with it.
     let is_one_kind = draft.state.supports(Feature::OneGroupKind);
-    let names = spellings(draft.state, user);
-    let is_predecessor = |it: &Reference| {
-        (joins || is_one_kind)
-            && it.directory == user.directory
-            && names.iter().any(|name| it.awaited().eq_ignore_ascii_case(name))
-            && !crate::policy::is_there(draft.state, it)
-    };
-    let is_listed = list.users.iter().any(|it| it.id == user.id || (!joins && is_predecessor(it)));
+    let successor = Successors::new(draft.state, &[user]);
+    let is_predecessor = |it: &Reference| (joins || is_one_kind) && successor.follow(it) && !is_there(draft.state, it);
+    let is_listed = list.users.iter().any(|it| it.id == user.id || (!joins && is_one_kind && successor.follow(it)));
     if is_listed == joins {
         return Ok(());
     }
@@ -175,16 +168,13 @@ fn set_member(draft: &mut Draft, group: Group, user: &User, joins: bool) -> Resu
     } else if is_one_kind && draft.state.is_privileged_group(list.id()) {
         gone.into_iter().for_each(|entry| remember(&mut list, entry));
     }
+    if !joins && is_one_kind {
+        successor.take_names(draft.state, &mut list);
+    }
     list.users.extend(joins.then(|| listed(user)));
     store_list(draft, list, before)?;
     revision::next(draft, &format!("changed the groups of `{}`", user.user_name));
     Ok(())
-}
-
-/// The names, in lower case, under which a list may have a user's predecessor.
-fn spellings(state: &State, user: &User) -> Vec<String> {
-    let directory = user.directory.filter(|_| state.supports(Feature::Spellings));
-    reference::names_of(state, directory, &user.user_name).iter().map(|name| name.to_ascii_lowercase()).collect()
 }
 
 /// `before` is the number of users that it listed so far. A migrated group may exceed the limit, but cannot grow then.
@@ -230,7 +220,7 @@ fn create(draft: &mut Draft, written: &str, user: &User) -> Result<bool, Rejecte
 }
 
 /// Keeps a name bound to its user, although the list no longer has it.
-fn remember(list: &mut Group, entry: Reference) {
+pub(super) fn remember(list: &mut Group, entry: Reference) {
     list.former_users.push(entry);
     list.former_users.drain(..list.former_users.len().saturating_sub(FORMER_USERS_MAX));
 }

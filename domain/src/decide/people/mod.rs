@@ -31,6 +31,7 @@ mod restriction_tests;
 #[cfg(test)]
 mod role_tests;
 pub(super) mod sign_out;
+mod successors;
 pub(super) mod sync;
 mod twin;
 pub(super) mod user;

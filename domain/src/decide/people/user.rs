@@ -88,14 +88,13 @@ pub(crate) fn update(
         user.generation += 1;
     }
     let is_renamed = user.user_name != fields.user_name;
-    // A sync moves a leaver aside when an account is recreated, where other directories delete the user.
     if is_renamed && draft.state.supports(Feature::NameHandover) {
-        let passes_on = draft.actor.kind == ActorKind::Directory;
-        if passes_on {
+        // A sync moves a leaver aside when an account is recreated, where other directories delete the user.
+        if draft.actor.kind == ActorKind::Directory {
             // The user keeps their ID, so the bar takes that of the next event, which creates nothing.
             bar::keep(draft, &user, draft.next_id());
         }
-        user_list::remember_name(draft, &user, passes_on);
+        user_list::remember_name(draft, &user);
     }
     let old_name = is_renamed.then(|| user.user_name.clone());
     // A leaver who is moved aside leaves their tests to whoever takes the name.
@@ -149,7 +148,7 @@ pub(crate) fn delete(draft: &mut Draft, id: Id, version: Option<u64>) -> Result<
 
 pub(crate) fn remove(draft: &mut Draft, user: User) {
     bar::keep(draft, &user, user.id());
-    user_list::remember_name(draft, &user, true);
+    user_list::remember_name(draft, &user);
     let (id, name) = (user.id(), user.user_name);
     draft.emit(Event::Deleted(Deleted { table: Table::User as u32, id: Some(id), name: name.clone() }));
     reference::deleted(draft, "User", id, user.directory, &name);

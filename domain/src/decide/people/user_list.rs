@@ -234,9 +234,8 @@ fn update_members(draft: &mut Draft, group: &Group) -> Vec<u32> {
     removed
 }
 
-/// Before a user gives up their name: files that still have it go on meaning this user. If it `passes_on`, the lists
-/// also remember the directory, in which a namesake inherits their denies.
-pub(crate) fn remember_name(draft: &mut Draft, user: &User, passes_on: bool) {
+/// Before a user gives up their name: the lists remember it and the directory, by which a namesake is recognised.
+pub(crate) fn remember_name(draft: &mut Draft, user: &User) {
     if !draft.is_cautious() {
         return;
     }
@@ -250,9 +249,7 @@ pub(crate) fn remember_name(draft: &mut Draft, user: &User, passes_on: bool) {
                     }
                 }
             }
-            if passes_on {
-                listed.directory = user.directory;
-            }
+            listed.directory = user.directory;
             if !names.iter().any(|name| IndexKey::name(name) == IndexKey::name(&listed.name)) {
                 listed.last_name.clone_from(&user.user_name);
             }
@@ -394,7 +391,7 @@ mod tests {
         let put = PutDirectory { name: "partner".into(), token_sha256: vec![7; 32] };
         let partner = Actor::directory(replica.done(owner.clone(), Body::PutDirectory(put))[0], 1);
         let other = replica.done(partner, Body::CreateUser(user("ann")))[0];
-        replica.done(owner, group("oncall", &["demo/ann", "partner/ann"]));
+        replica.done(owner, group("oncall", &["ann"]));
         assert_eq!(members(&replica, "oncall"), [other]);
     }
 

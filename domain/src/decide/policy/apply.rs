@@ -493,7 +493,11 @@ fn owners(state: &State, segment: &str, names: &[String]) -> Result<Vec<Referenc
             Some(deleted) if state.supports(Feature::Spellings) && !is_there(state, deleted) => {
                 let is_chosen =
                     directories.split(&written.name).0.is_some() || matching::is_created_here(state, written);
-                (!is_chosen).then(|| Reference { id: None, ..deleted.clone() })
+                (!is_chosen).then(|| Reference {
+                    id: None,
+                    last_name: directories.split(deleted.awaited()).1,
+                    ..deleted.clone()
+                })
             }
             other => other.cloned(),
         };

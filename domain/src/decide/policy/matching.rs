@@ -2,10 +2,11 @@
 //!
 //! **Invariant:** from cluster version 5, a name stays with its user, group or workload in any case, and after renames.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 
 use crate::command::PolicyReference;
-use crate::policy::{directory_of, is_there, name_now};
+use crate::policy::{directory_of, is_there, name_now, resolve};
 use crate::rows::{Directory, Reference};
 use crate::{Feature, Id, State};
 
@@ -78,13 +79,15 @@ pub(crate) fn match_spellings<'a>(
     }
     for (written, place) in new.iter().zip(found).filter(|(_, place)| place.is_none()) {
         let (directory, bare) = directories.split(&written.name);
+        let holder = LazyCell::new(|| resolve(state, &written.kind, &written.name).ok());
         let fits = |old: &&Reference| {
             let was_qualified = directories.split(&old.name).0.is_some();
             let may_mean_it = match directory {
                 Some(_) if !was_qualified && added == AddedDirectory::BindsAfresh => false,
                 Some(directory) => directories.may_have(state, directory, old),
-                // The bare name of a group that was created here takes precedence over those of directories.
-                None => !was_qualified || !is_created_here(state, written),
+                None if !was_qualified => true,
+                // Dropping the directory means another directory's user or group, if that has the name now.
+                None => holder.is_none_or(|id| directories.may_have(state, home(state, &written.kind, id), old)),
             };
             let is_free = old.id.and_then(|id| listed_as.get(&id)).is_none_or(|name| *name == bare);
             old.kind == written.kind && may_mean_it && is_free
@@ -98,6 +101,12 @@ pub(crate) fn match_spellings<'a>(
 pub(crate) fn is_created_here(state: &State, written: &PolicyReference) -> bool {
     let group = || state.group_without_users(state.group_id_named(&written.name).ok()?);
     written.kind == "Group" && group().is_some_and(|group| !group.is_pushed())
+}
+
+/// The directory of a user or group; the default ID for a group that has none.
+pub(crate) fn home(state: &State, kind: &str, id: Id) -> Id {
+    let reference = Reference { kind: kind.to_owned(), id: Some(id), ..Reference::default() };
+    directory_of(state, &reference).unwrap_or_default()
 }
 
 fn has_been_bound(reference: &Reference) -> bool {
@@ -127,12 +136,17 @@ impl Directories {
     }
 
     /// Returns true unless the object of a reference is known to belong to another directory.
-    pub fn may_have(&self, state: &State, directory: Id, reference: &Reference) -> bool {
+    fn may_have(&self, state: &State, directory: Id, reference: &Reference) -> bool {
         let home = match is_there(state, reference) {
             true => Some(directory_of(state, reference).unwrap_or_default()),
             false => reference.directory.or_else(|| self.split(&reference.name).0),
         };
-        // `local/NAME` is any group that was created here.
-        home.is_none_or(|home| home == directory || (home == Id::default() && Some(directory) == self.local))
+        home.is_none_or(|home| self.are_same(home, directory))
+    }
+
+    /// Groups that were created here count as local, although some have no directory.
+    pub fn are_same(&self, one: Id, other: Id) -> bool {
+        let [one, other] = [one, other].map(|id| if id == Id::default() { self.local.unwrap_or(id) } else { id });
+        one == other
     }
 }

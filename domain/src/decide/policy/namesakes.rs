@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::matching::Directories;
+use super::matching::{Directories, home};
 use crate::policy::{Effects, resolve};
 use crate::rows::{Directory, Group, Policy, Reference, User};
 use crate::state::{IndexKey, Shared, Table};
@@ -41,10 +41,7 @@ pub(crate) fn inherit_narrowed(state: &State, references: &mut [Reference], old:
     for reference in references {
         let (Some(directory), bare) = directories.split(&reference.name) else { continue };
         let Some(wider) = by_name.get(&(reference.kind.clone(), bare)) else { continue };
-        let is_within = |id: &Id| {
-            let one = Reference { kind: wider.kind.clone(), id: Some(*id), ..Reference::default() };
-            directories.may_have(state, directory, &one)
-        };
+        let is_within = |id: &Id| directories.are_same(home(state, &wider.kind, *id), directory);
         reference.namesakes.extend(wider.namesakes.iter().chain(&wider.id).copied().filter(is_within));
     }
 }

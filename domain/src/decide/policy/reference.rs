@@ -200,7 +200,11 @@ fn is_same(state: &State, old: &Policy, new: &Policy) -> bool {
         let awaited = |reference: &Reference| (reference.directory, reference.awaited().to_lowercase());
         // Another spelling of a denied name would cover other namesakes.
         let denies_same = !new.denies || old.name == new.name || name_now(state, old) == new.name;
+        // A name that somebody else has by now is stored, so that it is reported.
+        let is_mistaken = || resolve(state, &new.kind, &new.name).is_ok_and(|id| Some(id) != new.id);
+        let is_reported = old.name != new.name && new.kind == "User" && state.supports(Feature::Spellings);
         denies_same
+            && !(is_reported && is_there(state, new) && is_mistaken())
             && old.namesakes == new.namesakes
             && old.id == new.id
             && (is_there(state, old) || awaited(old) == awaited(new))
@@ -247,14 +251,14 @@ pub(crate) fn renamed(draft: &mut Draft, id: Id, old_name: &str) {
         }
         is_changed
     });
-    put_all(draft, policies);
+    put_all(draft, policies, "a user or group in it was renamed");
 }
 
 /// After a user, group or workload was deleted: policies that refer to it wait for a new one of the same name, unless that could
 /// grant unintended access.
 pub(crate) fn deleted(draft: &mut Draft, kind: &str, id: Id, directory: Option<Id>, name: &str) {
     let policies = bereft(draft, kind, id, directory, name);
-    put_all(draft, policies);
+    put_all(draft, policies, "");
 }
 
 /// Policies that refer to a deleted user, group or workload, as they have to be from now on.
@@ -307,7 +311,7 @@ pub(crate) fn appeared_among(
     name: &str,
 ) {
     let policies = awaiting_except(draft, examined, kind, directory, name);
-    put_all(draft, policies);
+    put_all(draft, policies, "");
     if kind == "User" {
         let names = names_of(draft.state, directory, name);
         user_list::appeared(draft, &names);
@@ -440,13 +444,13 @@ pub(crate) fn mend(draft: &mut Draft) {
         bind(draft.state, policy);
         is_changed
     });
-    put_all(draft, policies);
+    put_all(draft, policies, "");
 }
 
-fn put_all(draft: &mut Draft, policies: Vec<Policy>) {
+fn put_all(draft: &mut Draft, policies: Vec<Policy>, reason: &str) {
     if policies.is_empty() {
         return;
     }
     policies.into_iter().for_each(|policy| draft.emit(Event::PolicyPut(policy)));
-    revision::next(draft, "");
+    revision::next(draft, reason);
 }

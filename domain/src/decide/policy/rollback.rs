@@ -73,8 +73,8 @@ impl Rollback {
         let renamed = BTreeMap::from_iter(renamed.map(|it| (it.id, it)));
         for listed in &mut users {
             if let Some(later) = renamed.get(&listed.id) {
-                listed.directory = later.directory;
-                listed.former_names.clone_from(&later.former_names);
+                listed.directory = later.directory.or(listed.directory);
+                later.former_names.iter().for_each(|name| listed.remember(name));
                 listed.last_name = later.awaited().to_owned();
             }
         }
