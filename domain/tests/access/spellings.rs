@@ -4,7 +4,7 @@ use selvedge_domain::command::{Body, DeleteGroup, DeleteUser, GroupFields, PutDi
 use selvedge_domain::command::{ChangeUser, GroupChanges, UserChange};
 use selvedge_domain::name::Host;
 use selvedge_domain::policy::{self, Context, PolicyIndex, Principal, Request};
-use selvedge_domain::rows::{Policy, Segment, Transport};
+use selvedge_domain::rows::{Policy, Reference, Segment, Transport};
 use selvedge_domain::segment::{Endpoint, SegmentIndex};
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::testing::{self, Replica};
@@ -31,6 +31,8 @@ enum Step {
     Successors,
     /// The file gets the user's current name.
     Update,
+    /// The same, but it is not applied yet.
+    Export,
     ToggleCase,
     ToggleDirectory,
     Reapply,
@@ -76,6 +78,7 @@ impl Story {
         let mut next = Self { replica, successors: self.successors.clone(), steps: self.steps.clone(), ..*self };
         next.steps.push(step);
         let given_up = self.current + usize::from(self.is_deleted);
+        let has_no_namesakes = |it: &Reference| it.namesakes.is_empty();
         match step {
             Step::Rename if !self.is_deleted => {
                 next.current += 1;
@@ -89,14 +92,22 @@ impl Story {
                 let names = &NAMES[self.successors.len()..given_up];
                 next.successors.extend(names.iter().map(|name| next.replica.user(name)));
             }
-            Step::Update if self.written != self.current && !self.is_deleted => next.written = self.current,
+            // While a deny covers namesakes, `get` prints the name as written.
+            Step::Export
+                if self.replica.state.rows::<Policy>().any(|it| !it.references.iter().all(has_no_namesakes)) =>
+            {
+                return None;
+            }
+            Step::Update | Step::Export if self.written != self.current && !self.is_deleted => {
+                next.written = self.current
+            }
             Step::ToggleCase => next.is_upper_case ^= true,
             // Adding the directory is how a policy is pointed at a successor.
             Step::ToggleDirectory if self.is_qualified || self.place != Place::Allow => next.is_qualified ^= true,
             Step::Reapply => {}
             _ => return None,
         }
-        if !matches!(step, Step::Rename | Step::Delete | Step::Successors) {
+        if !matches!(step, Step::Rename | Step::Delete | Step::Successors | Step::Export) {
             next.apply();
         }
         next.check();
@@ -134,8 +145,15 @@ impl Story {
     fn explore(&self, depth: usize) -> usize {
         let closing = self.after(Step::Successors);
         closing.as_ref().unwrap_or(self).after(Step::Reapply);
-        let steps =
-            [Step::Rename, Step::Delete, Step::Successors, Step::Update, Step::ToggleCase, Step::ToggleDirectory];
+        let steps = [
+            Step::Rename,
+            Step::Delete,
+            Step::Successors,
+            Step::Update,
+            Step::Export,
+            Step::ToggleCase,
+            Step::ToggleDirectory,
+        ];
         let next =
             steps.into_iter().filter(|step| depth > 0 && (*step == Step::Rename || self.steps.last() != Some(step)));
         1 + next.filter_map(|step| self.after(step)).map(|story| story.explore(depth - 1)).sum::<usize>()

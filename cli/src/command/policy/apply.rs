@@ -138,7 +138,7 @@ pub(crate) fn warn_unresolved(one: &Unresolved) {
     match one.why.as_str() {
         "deleted" if policy.is_empty() => warn(format_args!(
             "group `{group}` lists User `{name}`, who was deleted; it will not admit a new user of that name (for the \
-             new one, write `directory/{name}`)"
+             new one, run `selvedge group add-member`)"
         )),
         _ if policy.is_empty() => {
             warn(format_args!("group `{group}` lists User `{name}`, who does not exist yet{similar}"))

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::matching::{AddedDirectory, matched};
-use super::{namesakes, revision};
+use super::{delegation, namesakes, revision};
 use crate::command::{ActorKind, CompiledPolicy, PolicyReference, Rejected, RejectedCode};
 use crate::decide::people::user_list;
 use crate::decide::{Draft, invalid};
@@ -227,6 +227,7 @@ pub(crate) fn renamed(draft: &mut Draft, id: Id, old_name: &str) {
     if !draft.state.supports(Feature::Spellings) {
         return;
     }
+    delegation::remember_name(draft, id, old_name);
     let mut policies: Vec<Policy> = draft.state.sharing(&Shared::Named(id));
     policies.retain_mut(|policy| {
         let mut is_changed = false;
@@ -257,6 +258,7 @@ pub(crate) fn renamed(draft: &mut Draft, id: Id, old_name: &str) {
 /// After a user, group or workload was deleted: policies that refer to it wait for a new one of the same name, unless that could
 /// grant unintended access.
 pub(crate) fn deleted(draft: &mut Draft, kind: &str, id: Id, directory: Option<Id>, name: &str) {
+    delegation::remember_name(draft, id, name);
     let policies = bereft(draft, kind, id, directory, name);
     put_all(draft, policies, "");
 }

@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::apply::put_row;
 use super::matching::{self, AddedDirectory};
-use super::reference;
 use super::rollback::Rollback;
+use super::{reference, revision};
 use crate::command::PolicyReference;
 use crate::decide::{Draft, invalid, not_found};
 use crate::limits::DELEGATION_ENTRIES_MAX;
@@ -22,8 +22,8 @@ use crate::policy::{is_there, resolve};
 use crate::rows::{ConnectorGroup, Delegation, Group, JoinRule, Reference, Segment, SegmentGroup};
 use crate::scope::Scope;
 use crate::segment::parse_network;
-use crate::state::{IndexKey, Table, Unnamed};
-use crate::{Event, Id, Rejected, RejectedCode, State, spec};
+use crate::state::{IndexKey, Shared, Table, Unnamed};
+use crate::{Event, Feature, Id, Rejected, RejectedCode, State, spec};
 use destinations::{DestinationSet, Destinations};
 
 pub(crate) fn put(draft: &mut Draft, new: &spec::Delegation, rollback: Option<&Rollback>) -> Result<(), Rejected> {
@@ -101,6 +101,25 @@ pub(crate) fn settle(draft: &mut Draft, rollback: Option<&Rollback>) -> Result<(
 pub(crate) fn remove_leads(draft: &mut Draft) {
     for row in Vec::from_iter(draft.state.rows::<Delegation>().filter(|row| !row.leads.is_empty())) {
         draft.emit(Event::DelegationPut(Delegation { leads: Vec::new(), ..row }));
+    }
+}
+
+/// When a lead gives up a name that the delegation does not have: an export may have it, and must not appoint its next
+/// holder.
+pub(crate) fn remember_name(draft: &mut Draft, id: Id, name: &str) {
+    if !draft.state.supports(Feature::Spellings) {
+        return;
+    }
+    let mut rows: Vec<Delegation> = draft.state.sharing(&Shared::Named(id));
+    rows.retain_mut(|row| {
+        let directories = matching::Directories::of(draft.state);
+        let lacks_name =
+            |lead: &&mut Reference| lead.id == Some(id) && directories.split(&lead.name).1 != name.to_lowercase();
+        row.leads.iter_mut().find(lacks_name).map(|lead| lead.remember(name)).is_some()
+    });
+    if !rows.is_empty() {
+        rows.into_iter().for_each(|row| draft.emit(Event::DelegationPut(row)));
+        revision::next(draft, "a lead was renamed or deleted");
     }
 }
 
