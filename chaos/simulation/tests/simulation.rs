@@ -157,7 +157,7 @@ fn reads_that_do_not_ask_the_leader_are_found() {
 
 #[test]
 fn retries_that_are_new_requests_are_found() {
-    find(Bug::RetriesAreNew, "I2", 1, 7_000);
+    find(Bug::RetriesAreNew, "I2", 8, 7_000);
 }
 
 #[test]

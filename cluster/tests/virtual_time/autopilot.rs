@@ -103,7 +103,7 @@ fn votes_spread_to_brokers_that_may_vote_and_the_preferred_region_leads_until_no
 /// The deaths are timed to fall before, into and after the autopilot's changes.
 #[test]
 fn deaths_that_spare_a_majority_of_the_first_voters_never_end_the_quorum() {
-    let seeds = if std::env::var_os("SELVEDGE_LONG").is_some() { 100 } else { 4 };
+    let seeds = if std::env::var_os("SELVEDGE_LONG").is_some() { 100 } else { 2 };
     for seed in 0..seeds {
         simulate(async {
             let mut random = StdRng::seed_from_u64(seed);

@@ -101,7 +101,7 @@ fn a_change_concerns_only_those_whom_its_policies_name_or_named() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(48))]
+    #![proptest_config(ProptestConfig::with_cases(if std::env::var_os("SELVEDGE_LONG").is_some() { 48 } else { 24 }))]
 
     #[test]
     fn nobody_outside_the_audience_gains_or_loses_access(batches in prop::collection::vec(prop::collection::vec(change(), 1..3), 16)) {

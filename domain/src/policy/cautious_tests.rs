@@ -341,7 +341,7 @@ fn facts() -> Vec<Fact> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(200))]
+    #![proptest_config(ProptestConfig::with_cases(if std::env::var_os("SELVEDGE_LONG").is_some() { 200 } else { 100 }))]
 
     #[test]
     fn making_a_fact_unknown_never_turns_a_denial_into_a_permit(

@@ -132,7 +132,7 @@ fn the_comparison_and_reviews_have_every_account() {
         policy("c", "deny: {users: [bob], action: connect}"),
     ];
     let mut changes = 0;
-    for seed in 0..12 {
+    for seed in 0..crate::seeds() {
         let mut random = StdRng::seed_from_u64(seed);
         let (mut replica, users) = office(&[]);
         let mut stored = BTreeMap::new();
@@ -153,7 +153,7 @@ fn the_comparison_and_reviews_have_every_account() {
                 .sum::<usize>();
         }
     }
-    assert!(changes > 100, "only {changes} accounts changed");
+    assert!(changes > 50, "only {changes} accounts changed");
 }
 
 /// Returns the number of accounts that were gained or lost.

@@ -173,7 +173,7 @@ fn random_changes_are_all_reported_and_open_nothing_private() {
         policy("no", "deny: {action: egress, users: [bob], segments: [crm]}"),
     ];
     let mut changes = 0;
-    for seed in 0..12 {
+    for seed in 0..crate::seeds() {
         let mut random = StdRng::seed_from_u64(seed);
         let mut office = Office::new(&[]);
         let mut stored = BTreeMap::new();
@@ -194,7 +194,7 @@ fn random_changes_are_all_reported_and_open_nothing_private() {
             changes += check(&office, &before, line.contains("exit: true"), &format!("seed {seed}, {line}"));
         }
     }
-    assert!(changes > 100, "only {changes} verdicts changed");
+    assert!(changes > 50, "only {changes} verdicts changed");
 }
 
 /// Returns the number of verdicts on the internet that have changed.

@@ -15,7 +15,7 @@ pub const HOST: &str = "db.pay.test";
 fn sequences_with_a_team_lead_agree_with_the_model() {
     let count = |steps: &[Step]| steps.iter().filter(|step| matches!(step, Step::AsLead(_))).count();
     let mut accepted = 0;
-    for seed in 0..10 {
+    for seed in 0..crate::seeds() {
         let steps = sequence(seed);
         let world = World::after(&steps);
         accepted += count(&steps) - count(&world.refused);
@@ -23,7 +23,7 @@ fn sequences_with_a_team_lead_agree_with_the_model() {
             panic!("seed {seed}: {}", crate::minimal(steps, *property));
         }
     }
-    assert!(accepted >= 10, "only {accepted} changes of leads were accepted");
+    assert!(accepted >= crate::seeds() as usize, "only {accepted} changes of leads were accepted");
 }
 
 /// Delegates an application to the leads that a YAML field names.

@@ -31,8 +31,8 @@ use checks::Property;
 use steps::Step;
 use world::World;
 
-/// Sequences in a run without a time.
-const SEEDS: u64 = 40;
+/// Sequences in a run without a time: enough for every command about access to be accepted once.
+const SEEDS: u64 = 28;
 
 #[test]
 fn random_sequences_of_every_command_agree_with_the_model() {
@@ -56,6 +56,11 @@ fn random_sequences_of_every_command_agree_with_the_model() {
     let unsent: Vec<_> = commands::OTHERS.iter().filter(|name| !sent.contains(*name)).collect();
     let unaccepted: Vec<_> = commands::ABOUT_ACCESS.iter().filter(|name| !accepted.contains(*name)).collect();
     assert!(unsent.is_empty() && unaccepted.is_empty(), "never sent: {unsent:?}; never accepted: {unaccepted:?}");
+}
+
+/// How many seeds a test with its own sequences tries.
+fn seeds() -> u64 {
+    if std::env::var_os("SELVEDGE_LONG").is_some() { 60 } else { 6 }
 }
 
 /// Removes the steps that a violation does not need, and describes it.

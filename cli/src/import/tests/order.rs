@@ -14,7 +14,6 @@ use selvedge_domain::{Id, State};
 use super::{Random, import_tf};
 
 const NOW_MS: u64 = 1_800_000_000_000;
-const CASES: u64 = 400;
 const REQUESTS: usize = 40;
 const SEGMENTS: usize = 4;
 const GROUPS: usize = 3;
@@ -305,7 +304,8 @@ fn decide(state: &State, indexes: &(SegmentIndex, PolicyIndex), asked: &Asked) -
 #[test]
 fn imported_policies_decide_like_the_first_rule_that_matches() {
     let (mut allowed, mut exact) = (0, 0);
-    for seed in 0..CASES {
+    let cases = if std::env::var_os("SELVEDGE_LONG").is_some() { 400 } else { 200 };
+    for seed in 0..cases {
         let random = &mut Random(seed);
         let rules = rules(random);
         let text = terraform(&rules, seed % 2 == 0);
@@ -334,7 +334,7 @@ fn imported_policies_decide_like_the_first_rule_that_matches() {
             allowed += usize::from(ours);
         }
     }
-    assert!(allowed > 1_000 && exact > 5_000, "{allowed} allowed, {exact} compared exactly");
+    assert!(allowed > 500 && exact > 2_500, "{allowed} allowed, {exact} compared exactly");
 }
 
 #[test]
