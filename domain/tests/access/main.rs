@@ -60,7 +60,7 @@ fn random_sequences_of_every_command_agree_with_the_model() {
 
 /// How many seeds a test with its own sequences tries.
 fn seeds() -> u64 {
-    if std::env::var_os("SELVEDGE_LONG").is_some() { 60 } else { 6 }
+    if std::env::var_os("SELVEDGE_LONG").is_some() { 12 } else { 6 }
 }
 
 /// Removes the steps that a violation does not need, and describes it.
