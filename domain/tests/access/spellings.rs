@@ -231,6 +231,41 @@ fn a_deny_keeps_a_group_that_its_directory_renames_twice() {
 }
 
 #[test]
+fn a_deny_covers_the_middle_name_of_a_group_that_an_administrator_renames_twice() {
+    use crate::steps::Step::{AddUser, Apply, PushGroup, PushUser, Rename};
+    use crate::steps::{Object::Deny, Target::Group};
+
+    let rename = |old, new| Rename(selvedge_domain::spec::Kind::Group, old, new);
+    let deny = |name| Apply(Deny("one", Group(name)));
+    let start = [AddUser("ann", "temps", false), deny("temps"), rename("temps", "sales"), deny("sales")];
+    let later = [rename("sales", "staff"), PushUser("demo/bob"), PushGroup("demo/sales", true)];
+    let world = crate::world::World::after(&[&start[..], &later].concat());
+    assert!(world.refused.is_empty() && world.violations.is_empty(), "{:?} {:?}", world.refused, world.violations);
+}
+
+#[test]
+fn a_deny_that_a_rollback_restores_covers_the_name_that_it_had_then() {
+    for (version, written) in [(4, "demo/ann"), (5, "ann")] {
+        let mut replica = cluster(version);
+        let ann = replica.user("ann");
+        apply(&mut replica, Place::Deny, written);
+        let restores = Some(policy::revision(&replica.state));
+        rename(&mut replica, ann, "bea");
+        if version == 4 {
+            let finalise = selvedge_domain::command::RaiseMinVersion { version: 5 };
+            replica.done(replica.owner(), Body::RaiseMinVersion(finalise));
+        } else {
+            apply(&mut replica, Place::Deny, "nobody");
+        }
+        let puts = compiled("{kind: Policy, name: p, deny: {users: [bea]}}".to_owned());
+        let rollback = selvedge_domain::command::Apply { puts, restores, ..Default::default() };
+        replica.done(replica.owner(), Body::Apply(rollback));
+        let successor = replica.user("ann");
+        assert_eq!(allowed(&replica, &[ann, successor]), [], "version {version}");
+    }
+}
+
+#[test]
 fn two_spellings_in_one_file_mean_the_same_deleted_user() {
     for place in [Place::Group, Place::Leads] {
         let mut story = Story::new(place, false);

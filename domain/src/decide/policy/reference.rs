@@ -113,6 +113,13 @@ pub(crate) fn put_policy(
         let stored = old.as_ref().map_or(&[][..], |old| &old.references);
         let current = matched(draft.state, stored, &compiled.references, AddedDirectory::BindsAfresh);
         for ((reference, before), current) in row.references.iter_mut().zip(before).zip(current) {
+            // A rollback's text has today's names, but the restored deny also covered the name that it had then.
+            if let Some(then) = before.filter(|then| then.denies && restored.is_some() && then.name != reference.name)
+                && draft.state.supports(Feature::Spellings)
+            {
+                reference.remember(&reference.name.clone());
+                then.denied_names().for_each(|name| reference.remember(name));
+            }
             namesakes::inherit(reference, before);
             namesakes::inherit(reference, current);
         }
@@ -228,12 +235,18 @@ pub(crate) fn renamed(draft: &mut Draft, id: Id, old_name: &str) {
         return;
     }
     delegation::remember_name(draft, id, old_name);
-    let mut policies: Vec<Policy> = draft.state.sharing(&Shared::Named(id));
+    let policies = with_former_name(draft.state, id, old_name);
+    put_all(draft, policies, "a user or group in it was renamed");
+}
+
+/// The policies that name a renamed object and lack its old name, as they have to be from now on.
+pub(crate) fn with_former_name(state: &State, id: Id, old_name: &str) -> Vec<Policy> {
+    let mut policies: Vec<Policy> = state.sharing(&Shared::Named(id));
     policies.retain_mut(|policy| {
         let mut is_changed = false;
         for reference in policy.references.iter_mut().filter(|reference| reference.id == Some(id)) {
             let written = reference.name.clone();
-            let is_directory = |name: &str| draft.state.find_id(Table::Directory, &IndexKey::name(name)).is_some();
+            let is_directory = |name: &str| state.find_id(Table::Directory, &IndexKey::name(name)).is_some();
             let former = match written.split_once('/') {
                 Some((directory, _)) if is_directory(directory) => format!("{directory}/{old_name}"),
                 _ => old_name.to_owned(),
@@ -248,11 +261,11 @@ pub(crate) fn renamed(draft: &mut Draft, id: Id, old_name: &str) {
             is_changed = true;
         }
         if is_changed {
-            namesakes::update(draft.state, policy);
+            namesakes::update(state, policy);
         }
         is_changed
     });
-    put_all(draft, policies, "a user or group in it was renamed");
+    policies
 }
 
 /// After a user, group or workload was deleted: policies that refer to it wait for a new one of the same name, unless that could

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::mentions::Mentions;
-use super::{managed, publish};
+use super::{managed, publish, reference};
 use crate::command::Apply;
 use crate::decide::people::local::conflict;
 use crate::decide::{Draft, check_name, invalid, not_found};
@@ -55,7 +55,9 @@ pub(crate) fn all(draft: &mut Draft, change: &Apply, reversed: &[Edit]) -> Resul
     let mut mentions = None;
     for edit in reversed.iter().chain(&change.edits) {
         match &edit.new_name {
-            Some(new) => rename(draft, &mut mentions, &Key { kind: edit.kind(), name: edit.name.clone() }, new)?,
+            Some(new) => {
+                rename(draft, change, &mut mentions, &Key { kind: edit.kind(), name: edit.name.clone() }, new)?
+            }
             None if edit.disabled.is_none() => return Err(invalid("an edit needs `new_name` or `disabled`")),
             None => {}
         }
@@ -66,7 +68,7 @@ pub(crate) fn all(draft: &mut Draft, change: &Apply, reversed: &[Edit]) -> Resul
             && draft.state.id_of(&old).is_some()
             && draft.state.id_of(&object.key()).is_none()
         {
-            rename(draft, &mut mentions, &old, &object.key().name)?;
+            rename(draft, change, &mut mentions, &old, &object.key().name)?;
         }
     }
     Ok(())
@@ -82,12 +84,18 @@ pub(crate) fn is_renamed(state: &State, reference: &Reference, written: &str) ->
 }
 
 /// `mentions` is filled when the first group of a transaction is renamed.
-fn rename(draft: &mut Draft, mentions: &mut Option<Mentions>, old: &Key, new: &str) -> Result<(), Rejected> {
+fn rename(
+    draft: &mut Draft,
+    change: &Apply,
+    mentions: &mut Option<Mentions>,
+    old: &Key,
+    new: &str,
+) -> Result<(), Rejected> {
     check_name(new)?;
     match old.kind {
         Kind::Segment => segment(draft, &old.name, new)?,
         Kind::SegmentGroup => segment_group(draft, &old.name, new)?,
-        Kind::Group => group(draft, mentions, &old.name, new)?,
+        Kind::Group => group(draft, change, mentions, &old.name, new)?,
         _ => return Err(invalid("only groups, applications and application groups can be renamed")),
     }
     if let Some(repository) = draft.state.managed_by(old) {
@@ -169,7 +177,13 @@ fn segment_group(draft: &mut Draft, old: &str, new: &str) -> Result<(), Rejected
     Ok(())
 }
 
-fn group(draft: &mut Draft, mentions: &mut Option<Mentions>, old: &str, new: &str) -> Result<(), Rejected> {
+fn group(
+    draft: &mut Draft,
+    change: &Apply,
+    mentions: &mut Option<Mentions>,
+    old: &str,
+    new: &str,
+) -> Result<(), Rejected> {
     let mut row = own_group(draft.state, old)?;
     if row.display_name == new {
         return Ok(());
@@ -180,9 +194,17 @@ fn group(draft: &mut Draft, mentions: &mut Option<Mentions>, old: &str, new: &st
     check_group_name(draft.state, &row, new, &policies, &segments)?;
     let followers = followers_of_group(draft.state, &row, new, policies, segments);
     mentions.renamed(&row, new);
+    let (id, old_name) = (row.id(), row.display_name.clone());
     replace_name(&mut row.display_name, &mut row.former_names, new);
     draft.emit(Event::GroupPut(Group { version: row.version + 1, modified_ms: draft.now_ms(), ..row }));
     followers.into_iter().for_each(|event| draft.emit(event));
+    // A file may deny the group by this name, although applying it changed nothing. A rollback undoes that file too.
+    if change.restores.is_none() && draft.state.supports(Feature::Spellings) {
+        let is_deny = |policy: &Policy| policy.references.iter().any(|it| it.denies && it.id == Some(id));
+        for policy in reference::with_former_name(draft.state, id, &old_name).into_iter().filter(is_deny) {
+            draft.emit(Event::PolicyPut(policy));
+        }
+    }
     Ok(())
 }
 
