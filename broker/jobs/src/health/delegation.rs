@@ -43,7 +43,7 @@ fn deleted(state: &State, delegation: &Delegation, lead: &Reference) -> String {
 fn renamed(state: &State, delegation: &Delegation, lead: &Reference) -> Option<String> {
     let holder = match lead.kind.as_str() {
         "User" => state.user_named(&lead.name).ok()?.id,
-        _ => state.group_id_named(&lead.name).ok(),
+        _ => Some(state.group_id_named(&lead.name).ok()?),
     };
     (holder != lead.id && is_there(state, lead)).then(|| {
         let (written, current) = (&lead.name, name_now(state, lead));
