@@ -16,13 +16,13 @@ use selvedge_proto::peer::peer_client::PeerClient;
 use selvedge_storage::inspect;
 use tonic::Request;
 
-use crate::clock::{Clock, SystemClock};
-use crate::convert;
-use crate::dial::{DialOverride, Dialer, Purpose};
 use crate::error::Error;
 use crate::housekeeping::WRITE_INTERVAL;
+use crate::peers::dial::{DialOverride, Dialer, Purpose};
+use crate::peers::transport::DialOnly;
 use crate::published::Published;
-use crate::transport::DialOnly;
+use crate::raft::convert;
+use crate::time::clock::{Clock, SystemClock};
 
 /// Timeout for another broker's answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -28,31 +28,40 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::Request;
 
-use crate::acquaintance::{self, Acquaintances};
-use crate::autopilot::{self, AutopilotChange};
 use crate::config::Options;
 use crate::core::Core;
-use crate::dial::{Dialer, PeerChannel, Purpose};
-use crate::disks::Disks;
-use crate::enforce::{self, Enforced};
 use crate::error::{Error, Fatal, ProposeError};
-use crate::events::{self, Frame};
-use crate::leader::{self, QUEUE_COMMANDS_MAX, Shares};
+use crate::health::disks::Disks;
+use crate::health::status::{Status, status};
+use crate::health::trouble::{self, Trouble};
+use crate::health::watchdog;
+use crate::housekeeping;
+use crate::journal;
+use crate::journal::events::{self, Frame};
+use crate::lease::enforce::{self, Enforced};
+use crate::lease::read::{self, Mode, Read};
 use crate::lease::{Lease, surely_over_ms};
-use crate::log_store::LogStore;
-use crate::machine::Machine;
-use crate::network::{MESSAGE_BYTES_MAX, Network};
-use crate::propose::Done;
+use crate::membership;
+use crate::membership::autopilot::{self, AutopilotChange};
+use crate::metrics;
+use crate::peers::acquaintance::{self, Acquaintances};
+use crate::peers::dial::{Dialer, PeerChannel, Purpose};
+use crate::peers::listen;
+use crate::peers::reach;
+use crate::peers::reports;
+use crate::peers::service::PeerService;
+use crate::peers::transport::Listener;
 use crate::published::{HashesAt, Published, ToEnforce};
-use crate::raft_types::seeded;
-use crate::read::{self, Mode, Read};
-use crate::service::{PeerService, RaftService};
-use crate::snapshot::{self, SnapshotHead, Snapshots};
-use crate::status::{Status, status};
-use crate::transport::Listener;
-use crate::trial::IfRejected;
-use crate::trouble::{self, Trouble};
-use crate::{housekeeping, journal, listen, membership, metrics, reach, reports, restore, watchdog};
+use crate::raft::log_store::LogStore;
+use crate::raft::machine::Machine;
+use crate::raft::network::{MESSAGE_BYTES_MAX, Network};
+use crate::raft::service::RaftService;
+use crate::raft::snapshot::{self, SnapshotHead, Snapshots};
+use crate::raft::types::seeded;
+use crate::restore;
+use crate::writes::leader::{self, QUEUE_COMMANDS_MAX, Shares};
+use crate::writes::propose::Done;
+use crate::writes::trial::IfRejected;
 
 const SNAPSHOT_DIR: &str = "snapshots";
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -291,13 +300,13 @@ impl Cluster {
     ///
     /// **Errors**: [`Error::Compacted`] if the journal no longer holds them.
     pub async fn events_of(&self, position: Id) -> Result<Vec<Envelope>, Error> {
-        let mut reader = crate::commands::Reader::new(self.core.store.clone());
+        let mut reader = crate::journal::commands::Reader::new(self.core.store.clone());
         self.core.blocking.run(move || Ok(reader.command(position.seq))).await.map_err(Error::State)?
     }
 
     /// [`Cluster::events_of`] for many commands, each with its own result. Fastest in the order of the log.
     pub async fn events_of_each(&self, positions: Vec<Id>) -> Result<Vec<Result<Vec<Envelope>, Error>>, Error> {
-        let mut reader = crate::commands::Reader::new(self.core.store.clone());
+        let mut reader = crate::journal::commands::Reader::new(self.core.store.clone());
         let read = move || Ok(positions.iter().map(|position| reader.command(position.seq)).collect());
         self.core.blocking.run(read).await.map_err(Error::State)
     }
@@ -343,8 +352,11 @@ impl Cluster {
     }
 
     /// Collects what was committed after a cursor, for a backup. Blocks.
-    pub fn piece_after(&self, cursor: &crate::piece::Cursor) -> std::io::Result<crate::piece::Collected> {
-        crate::piece::collect(&self.core, cursor)
+    pub fn piece_after(
+        &self,
+        cursor: &crate::restore::piece::Cursor,
+    ) -> std::io::Result<crate::restore::piece::Collected> {
+        crate::restore::piece::collect(&self.core, cursor)
     }
 
     /// This broker's freshness lease.
@@ -521,7 +533,7 @@ async fn start(
     continues(log.log().bounds().last_purged.map(|id| id.index), machine.applied_index())?;
     let snapshots = machine.snapshots();
     let last_ms = published.state().time_ms();
-    let leap = crate::leap::Leap::at_start(options.dir.path(), &*options.clock, options.preset, last_ms).await;
+    let leap = crate::time::leap::Leap::at_start(options.dir.path(), &*options.clock, options.preset, last_ms).await;
 
     let dialer =
         Dialer::new(&options.cluster_id, node, published.clone(), options.transport.clone(), options.dial.clone());
@@ -663,7 +675,7 @@ fn spawn(
         Job::vital("state-writes", housekeeping::write_state(core.clone())),
         Job::restarting("event-retention", core.clone(), journal::keep).when(leads()),
         Job::restarting("older-events", core.clone(), journal::fetch_older),
-        Job::restarting("history", core.clone(), crate::history::keep),
+        Job::restarting("history", core.clone(), crate::journal::history::keep),
         Job::restarting("peer-connections", core.clone(), reach::keep_connected),
         Job::restarting("moved-peers", core.clone(), move |core| housekeeping::find_moved(core, look_at.clone())),
         Job::restarting("snapshots", core.clone(), housekeeping::keep_log_short),

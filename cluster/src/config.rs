@@ -12,10 +12,10 @@ use serde::{Deserialize, Serialize};
 use tonic::service::Routes;
 
 use crate::blocking::Blocking;
-use crate::clock::Clock;
-use crate::dial::DialOverride;
-use crate::enforce::Enforcer;
-use crate::transport::Transport;
+use crate::lease::enforce::Enforcer;
+use crate::peers::dial::DialOverride;
+use crate::peers::transport::Transport;
+use crate::time::clock::Clock;
 
 /// How far apart the brokers are.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

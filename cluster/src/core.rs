@@ -17,24 +17,24 @@ use tokio::sync::{broadcast, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::acquaintance::Acquaintances;
-use crate::autopilot::AutopilotChange;
 use crate::blocking::Blocking;
-use crate::clock::Clock;
 use crate::config::{LogLimits, Preset};
-use crate::dial::{Dialer, PeerChannel, Purpose};
-use crate::disks::Disks;
 use crate::error::{Error, Fatal};
-use crate::leader::{Holders, PeerClocks, Pending, Shares};
+use crate::health::disks::Disks;
+use crate::lease::read::Rounds;
 use crate::lease::{Lease, surely_over_ms};
-use crate::log_store::LogStore;
-use crate::network::MESSAGE_BYTES_MAX;
-use crate::propose::Sessions;
-use crate::propose_stream::Streams;
+use crate::membership::autopilot::AutopilotChange;
+use crate::peers::acquaintance::Acquaintances;
+use crate::peers::dial::{Dialer, PeerChannel, Purpose};
+use crate::peers::reports::Reports;
 use crate::published::Published;
-use crate::raft_types::{Raft, TypeConfig};
-use crate::read::Rounds;
-use crate::reports::Reports;
+use crate::raft::log_store::LogStore;
+use crate::raft::network::MESSAGE_BYTES_MAX;
+use crate::raft::types::{Raft, TypeConfig};
+use crate::time::clock::Clock;
+use crate::writes::leader::{Holders, PeerClocks, Pending, Shares};
+use crate::writes::propose::Sessions;
+use crate::writes::propose_stream::Streams;
 
 pub(crate) struct Core {
     pub(crate) node: u64,
@@ -45,7 +45,7 @@ pub(crate) struct Core {
     pub(crate) lease_ms_min: u64,
     pub(crate) preset: Preset,
     pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) leap: crate::leap::Leap,
+    pub(crate) leap: crate::time::leap::Leap,
     pub(crate) blocking: Blocking,
     pub(crate) raft: Raft,
     pub(crate) acquaintances: Acquaintances,

@@ -10,10 +10,10 @@ use selvedge_domain::{Asker, Body};
 
 use crate::blocking::Abandoned;
 use crate::core::Core;
-use crate::dial::CONNECT_TIMEOUT;
+use crate::health::status::Gauges;
+use crate::health::trouble::Followers;
 use crate::metrics::LOG_SINCE_SNAPSHOT_BYTES;
-use crate::status::Gauges;
-use crate::trouble::Followers;
+use crate::peers::dial::CONNECT_TIMEOUT;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 
@@ -24,7 +24,7 @@ pub(crate) async fn watch(core: Arc<Core>) {
     while core.pause(INTERVAL).await.is_ok() {
         let metrics = core.metrics();
         gauges.set(&core);
-        crate::reach::check_majority(&core);
+        crate::peers::reach::check_majority(&core);
         followers.check(&core);
         if let Err(fatal) = metrics.running_state {
             core.fail(core.why_raft_stopped(&fatal));

@@ -9,10 +9,10 @@ use parking_lot::Mutex;
 use selvedge_domain::{Envelope, Event, State, rows};
 use tokio::sync::{mpsc, watch};
 
-use crate::clock::{Clock, ClusterTime};
+use crate::health::trouble::Noticed;
 use crate::lease::LongestLease;
-use crate::members::Members;
-use crate::trouble::Noticed;
+use crate::membership::members::Members;
+use crate::time::clock::{Clock, ClusterTime};
 
 /// Recent entries whose hashes are kept, for comparison with other brokers' reports.
 const HASHES_MAX: usize = 4_096;
@@ -239,7 +239,7 @@ mod tests {
     use selvedge_domain::{Actor, Body, Command, Outcome};
 
     use super::*;
-    use crate::clock::testing::Manual;
+    use crate::time::clock::testing::Manual;
 
     /// The state after commands at a given time, and the events that led to it.
     fn state(time_ms: u64, bodies: Vec<(Actor, Body)>) -> (Arc<State>, Vec<Envelope>) {

@@ -3,7 +3,7 @@
 use selvedge_domain::{Changes, Command, JournalRow, State};
 use serde::Serialize;
 
-use crate::trial;
+use crate::writes::trial;
 
 /// A command in the log that was not applied, because applying it panics.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -64,8 +64,8 @@ mod tests {
     use selvedge_storage::state::{ApplyBatch, StateStore};
 
     use super::*;
-    use crate::convert;
-    use crate::raft_types::{Batch, Entry, LeaderId, LogId, Membership, Payload};
+    use crate::raft::convert;
+    use crate::raft::types::{Batch, Entry, LeaderId, LogId, Membership, Payload};
     use crate::restore::{Source, durably, in_directory};
 
     fn log_id(index: u64) -> LogId {

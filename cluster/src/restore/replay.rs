@@ -12,9 +12,11 @@ use selvedge_domain::state::Table;
 use selvedge_domain::{Actor, Body, Changes, Command, Id, State};
 
 use super::Source;
-use crate::piece::Piece;
-use crate::raft_types::StoredMembership;
-use crate::{convert, machine, trial};
+use crate::raft::convert;
+use crate::raft::machine;
+use crate::raft::types::StoredMembership;
+use crate::restore::piece::Piece;
+use crate::writes::trial;
 
 const FORKED: &str = "it does not continue this backup; a broker may have been rolled back";
 

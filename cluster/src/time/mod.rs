@@ -1,0 +1,5 @@
+//! The machine's clocks, and cluster time.
+
+pub(crate) mod clock;
+pub(crate) mod leap;
+pub(crate) mod skew;

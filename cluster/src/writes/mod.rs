@@ -1,0 +1,7 @@
+//! The way of a command: its trial, its proposal, and the leader that decides it.
+
+pub(crate) mod leader;
+pub(crate) mod propose;
+pub(crate) mod propose_stream;
+pub(crate) mod trial;
+pub(crate) mod version;
