@@ -2,7 +2,7 @@
 
 use crate::id::Id;
 use crate::state::{IndexKey, Table};
-use crate::{Feature, State, rows, sha256};
+use crate::{State, rows, sha256};
 
 /// An event with its position, time and actor.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -249,12 +249,10 @@ pub struct MembersChanged {
 }
 
 impl MembersChanged {
-    /// The event as a cluster in this state stores it.
+    /// The event, with the users' IDs.
     pub(crate) fn event(state: &State, group: Id, added: Vec<u32>, removed: Vec<u32>) -> Event {
         let mut change = Self { group: Some(group), added, removed, ..Self::default() };
-        if state.supports(Feature::MemberIds) {
-            change.resolve_ids(state);
-        }
+        change.resolve_ids(state);
         Event::MembersChanged(change)
     }
 

@@ -14,7 +14,7 @@
 //!   the user's identity provider refuses them or is removed (`decide::people::sign_out`). One whose creator has left
 //!   gives nobody a role (`decide::people::leaver`). `tests/access` checks both with random sequences of every
 //!   command.
-//! - From cluster version 3, a credential that an administrator creates names its creator (`decide::people::maker`).
+//! - A credential that an administrator creates names its creator (`decide::people::maker`).
 //!   The only join token that a broker creates by itself is an issuer's, for its built-in portal, once an
 //!   administrator has created that portal group (`decide::machines::enrol`).
 //! - An identity provider signs in only users of its own directory, and identifies them by a permanent ID, never by
@@ -50,12 +50,12 @@ pub mod end_date;
 pub mod enrolled;
 pub mod event;
 pub mod evidence;
-mod feature;
 pub mod history;
 pub mod id;
 pub mod join;
 pub mod limits;
 pub mod logo;
+pub mod migrate;
 pub mod mistakes;
 pub mod offline;
 pub mod path;
@@ -83,7 +83,6 @@ pub mod words;
 pub use command::{Actor, ActorKind, Body, Command, Dedupe, Outcome, Rejected, RejectedCode};
 pub use credential::{Asker, Credential};
 pub use event::{Envelope, Event};
-pub use feature::Feature;
 pub use id::Id;
 pub use permission::Permission;
 pub use selvedge_types::denial;

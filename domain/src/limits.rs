@@ -1,5 +1,5 @@
 //! Limits that `decide` enforces. Those on how much an installation may hold are in the state, where an owner can
-//! change them. The others are part of the rules: a change to any of them requires `RaiseMinVersion`.
+//! change them. The others are fixed in the build.
 
 pub use selvedge_types::limits::{ADDRESSES, LEASE_MS_MAX, NAME_CHARS_MAX, PUBLISHED_MAX};
 
@@ -118,8 +118,6 @@ pub const SCIM_BYTES_MAX: usize = 64 * 1024;
 /// Members added or removed by one command.
 pub const MEMBERS_CHANGE_MAX: usize = 100_000;
 /// Users of a group that administrators define.
-pub const LISTED_USERS_MAX: usize = 10_000;
-/// The same from cluster version 5, which lists the members of every group that was created here.
 pub const GROUP_USERS_MAX: usize = 100_000;
 /// Users in one row of a group's members.
 pub const MEMBERS_ROW_MAX: usize = 1_024;

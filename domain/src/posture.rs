@@ -3,7 +3,7 @@
 //! **Invariant:** a fact that is unknown, too old or from another source neither satisfies a profile nor rules it out.
 
 use crate::id::Id;
-use crate::policy::{Attested, CAUTIOUS_SINCE};
+use crate::policy::Attested;
 use crate::rows::{self, DeviceFacts};
 use crate::spec::{self, Accepted, CLIENT, RequiredCertificate, RequiredFile};
 use crate::state::State;
@@ -41,7 +41,7 @@ impl State {
         let mut standing =
             Standing { profiles: Vec::new(), unknown: Vec::new(), attested: None, good_until_ms: u64::MAX };
         for rows::Posture { profile, .. } in self.rows::<rows::Posture>() {
-            if self.flaw(&profile).is_some() {
+            if profile.unclear_minimum().is_some() {
                 standing.unknown.push(profile.name);
                 continue;
             }
@@ -67,7 +67,7 @@ impl State {
 
     /// What a device lacks for a profile, in words; nothing if it satisfies the profile.
     pub fn lacks(&self, device: Id, profile: &spec::Posture, now_ms: u64) -> Vec<String> {
-        match self.flaw(profile) {
+        match profile.unclear_minimum() {
             Some(flaw) => vec![flaw],
             None => check(profile, &self.facts_about(device), now_ms).err().unwrap_or_default(),
         }
@@ -76,11 +76,6 @@ impl State {
     /// What each source has reported about a device.
     pub fn facts_about(&self, device: Id) -> Vec<DeviceFacts> {
         self.rows_under(&device.key()).collect()
-    }
-
-    /// Why a stored profile says nothing about any device.
-    fn flaw(&self, profile: &spec::Posture) -> Option<String> {
-        profile.unclear_minimum().filter(|_| self.version() >= CAUTIOUS_SINCE)
     }
 }
 

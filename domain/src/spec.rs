@@ -104,30 +104,6 @@ pub enum Object {
 }
 
 impl Object {
-    /// Returns true if it has a field that cluster version 5 added.
-    pub fn needs_version_5(&self) -> bool {
-        match self {
-            Self::Segment(it) => {
-                it.check.is_some()
-                    || it.balance
-                    || !it.weights.is_empty()
-                    || !it.offline_for.is_empty()
-                    || it.notify_owners
-                    || it.exit
-                    || it.hide_destinations
-                    || it.credential != 0
-            }
-            Self::PortalGroup(it) => !it.region.is_empty(),
-            Self::Region(it) => !it.audit_boundary.is_empty(),
-            Self::Organisation(it) => it.approve_devices || it.password_recovery || it.login_life_s != 0,
-            Self::Group(it) => it.prune.is_some(),
-            Self::Policy(it) => {
-                !it.delegated_to.is_empty() || it.allow.iter().chain(&it.deny).any(|rule| rule.has_accounts())
-            }
-            _ => false,
-        }
-    }
-
     /// The object as people write it: a policy in the short form without the Cedar text that it stands for.
     #[must_use]
     pub fn as_written(mut self) -> Self {
@@ -431,7 +407,7 @@ pub struct Segment {
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(string, repeated, tag = "12")]
     pub owners: Vec<String>,
-    /// Mail the owners whenever somebody gains or loses access. Needs cluster version 5.
+    /// Mail the owners whenever somebody gains or loses access.
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(bool, tag = "40")]
     pub notify_owners: bool,
@@ -440,7 +416,7 @@ pub struct Segment {
     #[prost(bool, tag = "13")]
     pub internet: bool,
     /// Makes its one connector group an exit for `client up --exit`: to the whole internet, or only to `hosts` and `networks`.
-    /// Implies `internet`. Needs cluster version 5.
+    /// Implies `internet`.
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(bool, tag = "41")]
     pub exit: bool,
@@ -448,7 +424,7 @@ pub struct Segment {
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(bool, tag = "42")]
     pub hide_destinations: bool,
-    /// Brokers sign users in to this kind of server, with the `accounts` that policies allow. Needs cluster version 5.
+    /// Brokers sign users in to this kind of server, with the `accounts` that policies allow.
     #[serde(default, with = "Named::<ServerKind>", skip_serializing_if = "is_default")]
     #[schema(value_type = ServerKind)]
     #[prost(enumeration = "ServerKind", tag = "43")]

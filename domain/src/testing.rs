@@ -63,7 +63,7 @@ impl Replica {
     /// Applies a command. Checks that it survives encoding, and that the rows load into the same state afterwards.
     pub fn propose_with(&mut self, actor: Actor, body: Body, dedupe: Option<Dedupe>) -> Outcome {
         let command = Command::new(actor, NODE, dedupe, body);
-        assert_eq!(Command::decode(&command.encode(self.state.version()).unwrap()), Ok(command.clone()));
+        assert_eq!(Command::decode(&command.encode()), Ok(command.clone()));
         let outcome = self.state.apply(self.now_ms, &command, &mut self.changes);
         let loaded = State::load(self.state.meta(), self.state.all_rows()).expect("the rows form a valid state");
         assert_eq!(loaded.state_hash(), self.state.state_hash());

@@ -1,6 +1,5 @@
 //! Credentials, and the devices, workloads, connectors and brokers enrolled with them.
 
-use crate::Feature;
 use crate::id::Id;
 use crate::rows::{AdminRole, EnrolKind};
 
@@ -19,7 +18,7 @@ pub struct CreateToken {
     /// Lifetime from now, in milliseconds; 0 if it does not expire.
     #[prost(uint64, tag = "4")]
     pub life_ms: u64,
-    /// For a reporter: the only sources that it may report for. Since version 3.
+    /// For a reporter: the only sources that it may report for.
     #[prost(string, repeated, tag = "5")]
     pub sources: Vec<String>,
 }
@@ -81,7 +80,7 @@ pub struct CreateEnrolKey {
     /// Lifetime from now, in milliseconds.
     #[prost(uint64, tag = "6")]
     pub life_ms: u64,
-    /// For connectors: the cluster removes them once they have been offline for a while. Since version 3.
+    /// For connectors: the cluster removes them once they have been offline for a while.
     #[prost(bool, tag = "7")]
     pub ephemeral: bool,
 }
@@ -132,26 +131,15 @@ pub struct CertificateIssued {
     /// Whom it was issued to.
     #[prost(oneof = "Subject", tags = "5, 6, 7, 8, 9, 10, 11")]
     pub of: Option<Subject>,
-    /// Serial of the authority that signs the certificate. Since version 4.
+    /// Serial of the authority that signs the certificate.
     #[prost(uint64, tag = "20")]
     pub authority: u64,
-    /// Serial of the newest authority that the holder has stored; none if its build does not say. Since version 4.
+    /// Serial of the newest authority that the holder has stored; none if its build does not say.
     #[prost(uint64, optional, tag = "21")]
     pub knows: Option<u64>,
-    /// For a renewal, the serial number of the old certificate. Since version 4.
+    /// For a renewal, the serial number of the old certificate.
     #[prost(string, tag = "22")]
     pub replaces: String,
-}
-
-impl CertificateIssued {
-    /// Omits the fields that the rules version in force does not have.
-    pub fn in_force(self, state: &crate::State) -> Self {
-        if state.supports(Feature::CertificateHistory) {
-            self
-        } else {
-            Self { authority: 0, knows: None, replaces: String::new(), ..self }
-        }
-    }
 }
 
 /// See [`super::Body::Revoke`].

@@ -18,7 +18,7 @@ pub struct AddUser {
     /// The user's invitation.
     #[prost(message, required, tag = "4")]
     pub invite: Invite,
-    /// End date; 0 for none. Since version 4.
+    /// End date; 0 for none.
     #[prost(uint64, tag = "40")]
     pub expires_ms: u64,
 }

@@ -1,7 +1,7 @@
 //! Command kinds.
 
-use crate::rows::{BrokerRole, DeviceFacts, EnrolKind, Inventory};
-use crate::spec::Kind;
+use crate::decide::VERSION_MIN;
+use crate::rows::{BrokerRole, DeviceFacts, Inventory};
 
 use super::*;
 
@@ -15,7 +15,7 @@ pub enum Body {
     /// The first command of a cluster.
     #[prost(message, tag = "16")]
     InitCluster(InitCluster),
-    /// Raises the rules version in force.
+    /// Raises the cluster version.
     #[prost(message, tag = "17")]
     RaiseMinVersion(RaiseMinVersion),
     /// Advances cluster time if there is nothing else to write. Changes only the state: no journal row.
@@ -325,7 +325,7 @@ pub enum Body {
 }
 
 impl Body {
-    /// The command that deletes a revoked machine or workload, in the earliest version that has one.
+    /// The command that deletes a revoked machine or workload.
     pub fn delete(subject: Subject) -> Self {
         match subject {
             Subject::Connector(connector) => Self::DeleteConnector(DeleteConnector { connector }),
@@ -333,105 +333,12 @@ impl Body {
         }
     }
 
-    /// **Errors** if the kind or one of its fields requires a later rules version than `version`.
-    pub fn needs_at_most(&self, version: u32) -> Result<(), NotInForce> {
-        let needed = self.since_version();
-        if needed > version.max(1) { Err(NotInForce(needed)) } else { Ok(()) }
-    }
-
-    /// First rules version with this kind and all its fields. The command is not proposed until that version is in
-    /// force.
+    /// The first cluster version that has this kind and all its fields. The leader refuses the command until then.
     pub fn since_version(&self) -> u32 {
         match self {
             #[cfg(feature = "next")]
-            Self::RenameToken(_) => 6,
-            Self::SetAutopilot(_) | Self::GrantOffline(_) | Self::MarkAudited(_) => 5,
-            Self::ApproveDevice(_) | Self::ChangePassword(_) => 5,
-            Self::AddServerKey(_) | Self::SwitchServerKey(_) | Self::DropServerKey(_) => 5,
-            Self::ChangeUser(ChangeUser { change: Some(UserChange::Owner(_) | UserChange::Merge(_)), .. }) => 5,
-            Self::SetLimit(set) if set.limit >= crate::limits::Limit::HistoryDays as i32 => 5,
-            Self::Apply(apply) if apply.puts.iter().any(super::ApplyPut::needs_version_5) => 5,
-            Self::SignOutUser(_)
-            | Self::AdoptMade(_)
-            | Self::SetEndDate(_)
-            | Self::Expire(_)
-            | Self::AddUser(AddUser { expires_ms: 1.., .. })
-            | Self::InviteUsers(_)
-            | Self::RecoverOwner(_)
-            | Self::RewindTime(_)
-            | Self::PutCheckpointKey(_)
-            | Self::ReportRollback(_)
-            | Self::RequestReadmission(_)
-            | Self::Readmit(_)
-            | Self::RecordSightings(_)
-            | Self::RecordAlerts(_)
-            | Self::Retire(_)
-            | Self::DeleteRevoked(DeleteRevoked { subject: Some(Subject::Device(_)) })
-            | Self::LogOut(LogOut { refused: true, .. })
-            | Self::LogOutBrowser(LogOut { refused: true, .. })
-            | Self::Publish(Publish { expect_revision: Some(_), .. }) => 4,
-            Self::Apply(apply) if apply.puts.iter().any(ApplyPut::needs_version_4) => 4,
-            Self::Apply(apply) if !apply.edits.is_empty() => 4,
-            Self::Apply(apply) if apply.deletes.iter().any(|delete| delete.kind == Kind::Channel as i32) => 4,
-            Self::Apply(apply) if apply.deletes.iter().any(|delete| delete.kind == Kind::Delegation as i32) => 4,
-            Self::Apply(apply)
-                if apply.puts.iter().any(|put| matches!(put.object, Some(crate::spec::Object::Organisation(_)))) =>
-            {
-                4
-            }
-            Self::Apply(apply) if apply.deletes.iter().any(|delete| delete.kind == Kind::Organisation as i32) => 4,
-            Self::ChangePasskeys(_) | Self::UseAccount(UseAccount { passkey: 1.., .. }) => 4,
-            Self::AcceptInvitation(AcceptInvitation { passkey: Some(key), .. }) if key.has_details() => 4,
-            Self::RecordMail(_) => 4,
-            Self::ProviderLogout(_) | Self::LogIn(LogIn { provider_session: Some(_), .. }) => 4,
-            Self::LogIn(login) if login.github.is_some() => 4,
-            Self::ConfirmLogins(all) if all.logins.iter().any(|it| it.github.is_some() || it.left_organisation) => 4,
-            Self::ChangeSync(_) => 4,
-            Self::OrderCertificate(order) if order.needs_version_4() => 4,
-            Self::RecoverFromTheft(_) | Self::ChangeCa(_) => 4,
-            Self::ChangeUpdates(_) | Self::AdvanceUpdate(_) => 4,
-            Self::SetPhoneAccess(_) | Self::SetPhoneKey(_) | Self::AddPhone(_) => 4,
-            Self::LogIn(LogIn { on: Some(LogInOn::NewPhone(_)), .. }) => 4,
-            Self::CertificateIssued(it) if it.authority != 0 || it.knows.is_some() || !it.replaces.is_empty() => 4,
-            Self::Join(join) if join.authority != 0 || join.knows.is_some() => 4,
-            Self::ChangeUser(ChangeUser { change: Some(UserChange::Rename(_)), .. }) => 4,
-            Self::AddUser(AddUser { invite, .. })
-            | Self::ChangeUser(ChangeUser { change: Some(UserChange::Reset(invite)), .. })
-                if invite.by_mail =>
-            {
-                4
-            }
-            Self::DeleteRevoked(_)
-            | Self::RevokeMade(_)
-            | Self::AddUser(_)
-            | Self::ChangeUser(_)
-            | Self::AcceptInvitation(_)
-            | Self::UseAccount(_)
-            | Self::CutSessions(_)
-            | Self::ShareChallenge(_)
-            | Self::CreatePortalToken(_)
-            | Self::RevokePortalToken(_)
-            | Self::Join(_)
-            | Self::Leave(_)
-            | Self::RemoveEnded(_)
-            | Self::Publish(_)
-            | Self::OrderCertificate(_) => 3,
-            Self::CreateEnrolKey(create) if create.ephemeral => 3,
-            Self::Apply(apply) if apply.deletes.iter().any(|delete| delete.kind == Kind::JoinRule as i32) => 3,
-            Self::LogIn(login) if login.local.is_some() => 3,
-            Self::CreateToken(create) if !create.sources.is_empty() => 3,
-            Self::LogIn(login) if !login.methods.is_empty() || !login.levels.is_empty() => 3,
-            Self::Apply(apply) if apply.managed_by.is_some() => 3,
-            Self::Apply(apply) if apply.restores.is_some() || apply.puts.iter().any(ApplyPut::needs_version_3) => 3,
-            Self::InitCluster(init) => init.version.max(1),
-            Self::CreateEnrolKey(create)
-                if matches!(create.kind(), EnrolKind::Gateway | EnrolKind::Agent | EnrolKind::Portal) =>
-            {
-                2
-            }
-            body if version_1::knows(body) => 1,
-            // Version 2 is released: every later kind or field needs an arm above.
-            _ => 2,
+            Self::RenameToken(_) => 7,
+            _ => VERSION_MIN,
         }
     }
 

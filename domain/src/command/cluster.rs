@@ -27,7 +27,7 @@ pub struct InitCluster {
     /// Hold time after the lease expires, in milliseconds.
     #[prost(uint64, tag = "7")]
     pub hold_ms: u64,
-    /// Initial rules version; 0 means version 1.
+    /// Initial cluster version. A lower one than [`crate::decide::VERSION_MIN`] means that one.
     #[prost(uint32, tag = "8")]
     pub version: u32,
 }

@@ -18,13 +18,13 @@ pub struct Apply {
     /// Why, in the author's words.
     #[prost(string, tag = "4")]
     pub reason: String,
-    /// The revision that this returns to: names mean whom they meant then. Since version 3.
+    /// The revision that this returns to: names mean whom they meant then.
     #[prost(uint64, optional, tag = "5")]
     pub restores: Option<u64>,
-    /// Marks the objects as managed there; empty text removes their marks. Since version 3.
+    /// Marks the objects as managed there; empty text removes their marks.
     #[prost(string, optional, tag = "6")]
     pub managed_by: Option<String>,
-    /// Objects to rename, disable or enable. Since version 4.
+    /// Objects to rename, disable or enable.
     #[prost(message, repeated, tag = "20")]
     pub edits: Vec<spec::Edit>,
 }
@@ -47,73 +47,6 @@ impl ApplyPut {
     /// An object without secret values.
     pub fn new(object: spec::Object, compiled: Option<CompiledPolicy>) -> Self {
         Self { object: Some(object), compiled, secrets: Vec::new() }
-    }
-
-    /// Returns true if it has a field that cluster version 5 added, or is about accounts or the egress of users.
-    pub(super) fn needs_version_5(&self) -> bool {
-        let template = self.compiled.as_ref().and_then(|it| serde_json::from_str(&it.template).ok());
-        self.object.as_ref().is_some_and(spec::Object::needs_version_5)
-            || template
-                .is_some_and(|it| crate::policy::is_about_user_egress(&it) || crate::policy::is_about_accounts(&it))
-    }
-
-    /// Returns true if it has a kind, protocol or condition that rules version 4 added.
-    pub(super) fn needs_version_4(&self) -> bool {
-        if matches!(&self.object, Some(spec::Object::Directory(it)) if it.is_github()) {
-            return true;
-        }
-        if self.object.as_ref().is_some_and(|it| it.renamed_from().is_some() || it.disabled().is_some()) {
-            return true;
-        }
-        if matches!(&self.object, Some(spec::Object::Policy(it)) if !it.expires.is_empty())
-            || matches!(&self.object, Some(spec::Object::Group(it)) if !it.expires.is_empty())
-            || self.compiled.as_ref().is_some_and(|compiled| compiled.template.contains(r#""attr":"directory""#))
-        {
-            return true;
-        }
-        if matches!(&self.object, Some(spec::Object::PortalGroup(it)) if it.hostname.is_empty()) {
-            return true;
-        }
-        if matches!(&self.object, Some(spec::Object::Channel(_) | spec::Object::Delegation(_))) {
-            return true;
-        }
-        if matches!(&self.object, Some(spec::Object::Receiver(it)) if !it.start.is_empty() || !it.headers.is_empty()) {
-            return true;
-        }
-        if matches!(&self.object, Some(spec::Object::Receiver(it)) if it.protocol == spec::Protocol::S3 as i32) {
-            return true;
-        }
-        self.compiled.as_ref().is_some_and(|compiled| compiled.template.contains(r#""attr":"forwarded""#))
-    }
-
-    /// Returns true if it has a field or condition that rules version 3 added.
-    pub(super) fn needs_version_3(&self) -> bool {
-        match &self.object {
-            Some(spec::Object::Policy(policy)) => {
-                let is_new = |template: &str| {
-                    crate::policy::reads_login_strength(template) || template.contains(r#""entity_type":"Anonymous""#)
-                };
-                self.compiled.as_ref().is_some_and(|compiled| is_new(&compiled.template))
-                    || policy.tests.iter().any(|test| {
-                        !test.login_method.is_empty()
-                            || !test.login_level.is_empty()
-                            || !test.software.is_empty()
-                            || !test.claims.is_empty()
-                    })
-            }
-            Some(spec::Object::JoinRule(_)) => true,
-            Some(spec::Object::Zone(zone)) => zone.search,
-            Some(spec::Object::WebApplication(application)) => application.needs_version_3(),
-            Some(spec::Object::Segment(it)) => {
-                it.hold_s.is_some()
-                    || !it.published_by.is_empty()
-                    || !it.regions.is_empty()
-                    || !it.preferred_regions.is_empty()
-            }
-            Some(spec::Object::Receiver(receiver)) => receiver.protocol > spec::Protocol::Kafka as i32,
-            Some(spec::Object::Directory(it)) => !it.scopes.is_empty() || it.codes != 0 || !it.step_up.is_empty(),
-            _ => false,
-        }
     }
 }
 

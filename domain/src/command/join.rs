@@ -18,10 +18,10 @@ pub struct Join {
     /// Name chosen by the caller.
     #[prost(string, tag = "4")]
     pub name: String,
-    /// Serial of the authority that signs the certificate. Since version 4.
+    /// Serial of the authority that signs the certificate.
     #[prost(uint64, tag = "5")]
     pub authority: u64,
-    /// Serial of the newest authority that the holder has stored; none if its build does not say. Since version 4.
+    /// Serial of the newest authority that the holder has stored; none if its build does not say.
     #[prost(uint64, optional, tag = "6")]
     pub knows: Option<u64>,
 }
@@ -54,7 +54,7 @@ pub struct Publish {
     /// All services that are to be published.
     #[prost(message, repeated, tag = "3")]
     pub services: Vec<Service>,
-    /// The policy revision whose tests the services have passed. Since version 4.
+    /// The policy revision whose tests the services have passed.
     #[prost(uint64, optional, tag = "4")]
     pub expect_revision: Option<u64>,
 }

@@ -39,19 +39,19 @@ pub struct LogIn {
     /// Claims that the provider left out: those with too many values, and [`crate::rows::AUTH_TIME`].
     #[prost(string, repeated, tag = "12")]
     pub omitted: Vec<String>,
-    /// How the user proved who they are (`amr`). Since version 3.
+    /// How the user proved who they are (`amr`).
     #[prost(string, repeated, tag = "15")]
     pub methods: Vec<String>,
-    /// Levels of the login (`acr`, or SAML's context class). Since version 3.
+    /// Levels of the login (`acr`, or SAML's context class).
     #[prost(string, repeated, tag = "16")]
     pub levels: Vec<String>,
-    /// Set, in place of `subject`, if the user signed in with an account. Since version 3.
+    /// Set, in place of `subject`, if the user signed in with an account.
     #[prost(message, optional, tag = "17")]
     pub local: Option<super::LocalUser>,
-    /// The session at the OpenID provider. Since version 4.
+    /// The session at the OpenID provider.
     #[prost(message, optional, tag = "20")]
     pub provider_session: Option<crate::rows::ProviderSession>,
-    /// Set if the user signed in with GitHub. Since version 4.
+    /// Set if the user signed in with GitHub.
     #[prost(message, optional, boxed, tag = "25")]
     pub github: Option<Box<super::GithubMember>>,
 }
@@ -74,7 +74,7 @@ pub enum LogInOn {
     /// A browser at a portal.
     #[prost(message, tag = "14")]
     Portal(Browser),
-    /// A phone to enrol. Since version 4.
+    /// A phone to enrol.
     #[prost(message, tag = "18")]
     NewPhone(super::NewPhone),
 }
@@ -99,7 +99,7 @@ pub struct LogOut {
     /// Login.
     #[prost(message, required, tag = "1")]
     pub login: Id,
-    /// The identity provider has refused the login, so what else acts as its user ends too. Since version 4.
+    /// The identity provider has refused the login, so what else acts as its user ends too.
     #[prost(bool, tag = "2")]
     pub refused: bool,
 }
@@ -140,10 +140,10 @@ pub struct ConfirmedLogin {
     /// The next refresh token, sealed, if there is a new one.
     #[prost(message, optional, tag = "2")]
     pub refresh_token: Option<Sealed>,
-    /// What GitHub reports now. Without it, a GitHub login only gets its next token. Since version 4.
+    /// What GitHub reports now. Without it, a GitHub login only gets its next token.
     #[prost(message, optional, tag = "8")]
     pub github: Option<super::GithubMember>,
-    /// The user has left the GitHub organisation, and is disabled instead. Since version 4.
+    /// The user has left the GitHub organisation, and is disabled instead.
     #[prost(bool, tag = "9")]
     pub left_organisation: bool,
     /// Name of the login when it was checked.

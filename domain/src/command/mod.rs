@@ -3,8 +3,7 @@
 //! **Invariant:** a build never ignores a part of a command that it does not recognise: it rejects the bytes instead.
 //!
 //! Commands are protobuf messages, so field numbers are permanent. A new kind is a variant of [`Body`], a new field a
-//! line in its message. Both require the rules version that [`Body::since_version`] returns, and are not proposed until
-//! it is in force.
+//! line in its message. Both are refused until the cluster has the version that [`Body::since_version`] returns.
 
 mod access;
 mod account;
@@ -37,12 +36,10 @@ mod sync;
 mod tests;
 mod theft;
 mod update;
-mod version_1;
 mod web_certificate;
 
 use prost::Message as _;
 
-use crate::decide::VERSION;
 use crate::id::Id;
 
 pub use access::*;
@@ -78,9 +75,7 @@ pub use web_certificate::*;
 
 /// Maximum size of an encoded command, in bytes.
 pub const COMMAND_BYTES_MAX: usize = 8 << 20;
-/// First rules version that stores commands as protobuf.
-const PROTOBUF_SINCE: u32 = 2;
-/// First byte of a command stored as protobuf.
+/// First byte of an encoded command.
 const PROTOBUF: u8 = 3;
 
 /// A proposed change.
@@ -102,18 +97,8 @@ impl Command {
         Self { actor, proposer, dedupe, body }
     }
 
-    /// Encodes the command in the layout that every broker can read while `version` of the rules is in force.
-    ///
-    /// **Errors** if that version lacks this kind of command or one of its fields.
-    pub fn encode(&self, version: u32) -> Result<Vec<u8>, NotInForce> {
-        // The first command specifies the version that the cluster starts with.
-        let version = if let Body::InitCluster(init) = &self.body { init.version } else { version };
-        if version < VERSION {
-            self.body.needs_at_most(version)?;
-        }
-        if version < PROTOBUF_SINCE {
-            return version_1::encode(self).ok_or(NotInForce(PROTOBUF_SINCE));
-        }
+    /// Encodes the command.
+    pub fn encode(&self) -> Vec<u8> {
         let head = Stored {
             actor: self.actor.kind as i32,
             actor_id: self.actor.id,
@@ -126,15 +111,14 @@ impl Command {
         bytes.push(PROTOBUF);
         head.encode(&mut bytes).expect("writing to a vector cannot fail");
         self.body.encode(&mut bytes);
-        Ok(bytes)
+        bytes
     }
 
-    /// Decodes stored bytes in any layout.
+    /// Decodes what [`Command::encode`] returns. Old logs need [`crate::migrate::stored_command`].
     ///
     /// **Errors** if the bytes are not a command, or contain something that this build does not recognise.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         match bytes.split_first() {
-            Some((&version_1::FIRST_BYTE, body)) => version_1::decode(body).ok_or(DecodeError::Malformed),
             Some((&PROTOBUF, body)) => {
                 let stored = Stored::decode(body).map_err(|_| DecodeError::Malformed)?;
                 // The decoder skips unknown fields, so they are missing when the command is encoded again.
@@ -160,27 +144,7 @@ impl Command {
             None => Err(DecodeError::Malformed),
         }
     }
-
-    /// The rules version that a build must support to decide this command.
-    pub fn needs_version(&self) -> u32 {
-        match &self.body {
-            Body::RaiseMinVersion(raise) => raise.version,
-            Body::InitCluster(init) => init.version,
-            // Any other command that is too new fails to decode.
-            _ => 1,
-        }
-    }
 }
-
-/// The rules version that a broker must support to read these stored bytes.
-pub fn layout_since(bytes: &[u8]) -> u32 {
-    if bytes.first() == Some(&version_1::FIRST_BYTE) { 1 } else { PROTOBUF_SINCE }
-}
-
-/// A command requires a rules version that is not in force.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("this requires cluster version {0}: finalise the upgrade first")]
-pub struct NotInForce(pub u32);
 
 /// Stored bytes that this build cannot decode as a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -49,9 +49,3 @@ pub struct OrderDeferral {
     #[prost(string, tag = "3")]
     pub error: String,
 }
-
-impl OrderCertificate {
-    pub(super) fn needs_version_4(&self) -> bool {
-        matches!(self.step, Some(OrderStep::Deferred(_)))
-    }
-}

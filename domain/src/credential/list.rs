@@ -4,7 +4,7 @@ use crate::rows::{
     Account, Device, Directory, EnrolKey, EnrolKind, JoinRule, Login, Maker, PortalGroup, PortalToken, Token, User,
 };
 use crate::state::{Shared, Table};
-use crate::{Feature, Id, Permission, State};
+use crate::{Id, Permission, State};
 
 /// Every kind of credential. Certificates belong to enrolled identities, which are revoked as a whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -198,10 +198,7 @@ impl State {
         let is_current = |it: &Issued| {
             it.user.is_none_or(|id| self.by_id::<User>(id).is_some_and(|user| user.generation == it.generation))
         };
-        // Under earlier rules, revoking what somebody created includes what is void already.
-        found.retain(|it| {
-            user.is_none_or(|user| it.user == Some(user)) && (is_current(it) || !self.supports(Feature::Leavers))
-        });
+        found.retain(|it| user.is_none_or(|user| it.user == Some(user)) && is_current(it));
         found
     }
 

@@ -1,12 +1,10 @@
 //! Applies commands: `decide` determines the events, and `evolve` (in `Draft::emit`) writes them to the state.
 //!
-//! Pure and total over the committed state, the entry's time and the command. The state holds the rules version in
-//! force. Behaviour for an existing input may change only behind a check of [`State::version`], so that brokers of both
-//! versions continue as one cluster until `RaiseMinVersion` confirms that all of them support the new one.
+//! Pure and total over the state, the entry's time and the command. Only the leader decides, so a rule may change in any
+//! release. A new kind of command waits for `RaiseMinVersion`, which confirms that every broker can apply its result.
 
 pub(crate) mod audit;
 pub(crate) mod cluster;
-pub(crate) mod legacy;
 pub(crate) mod machines;
 pub(crate) mod people;
 pub(crate) mod policy;
@@ -19,8 +17,7 @@ use std::sync::Arc;
 
 use prost::Message as _;
 
-use crate::Feature;
-use crate::command::{Actor, ActorKind, Body, Command, NotInForce, Rejected, RejectedCode, Subject};
+use crate::command::{Actor, ActorKind, Body, Command, Rejected, RejectedCode, Subject};
 use crate::event::{Envelope, Event};
 use crate::history::{Cause, OldRow, Step};
 use crate::id::Id;
@@ -46,10 +43,10 @@ use people::{
 pub use policy::publish::Publication;
 use policy::{address, apply, approval, portal, publish};
 
-/// The newest rules version that this build supports.
-pub const VERSION: u32 = if cfg!(feature = "next") { 6 } else { 5 };
-/// The rules version of clusters whose first command does not specify one.
-const VERSION_FIRST: u32 = 1;
+/// The newest cluster version that this build supports.
+pub const VERSION: u32 = if cfg!(feature = "next") { 7 } else { 6 };
+/// The oldest cluster version that this build runs. [`crate::migrate`] converts what earlier ones stored.
+pub const VERSION_MIN: u32 = 6;
 
 /// A state in which a command is being decided. Each event is written at once, so that later checks of the same command
 /// see it; if the command is rejected, all of them are rolled back.
@@ -162,8 +159,7 @@ impl<'a> Draft<'a> {
         // A deletion removes the rows that depend on the object first.
         let mut replaced = self.changes.before[first_change..].iter();
         let own = if matches!(event, Event::Deleted(_)) { replaced.next_back() } else { replaced.next() };
-        let own =
-            own.filter(|_| self.state.supports(Feature::AuditedOldValues) && crate::audit::is_listed(&event, actor));
+        let own = own.filter(|_| crate::audit::is_listed(&event, actor));
         let mut before = own.map(|row| row.as_deref().map_or_else(Vec::new, <[u8]>::to_vec));
         // The list of an invited group can be very long, and each membership has an event of its own.
         if let Event::GroupPut(group) = &mut event
@@ -242,9 +238,7 @@ impl<'a> Draft<'a> {
 
     /// Writes the command's events to the journal, and its changes to the history.
     pub fn finish(mut self, cause: Cause) {
-        if self.state.supports(Feature::History) {
-            self.add_step(cause);
-        }
+        self.add_step(cause);
         self.changes.before.clear();
         let events = &mut self.changes.events[self.begun.events..];
         if let Some(last) = events.last_mut() {
@@ -510,11 +504,6 @@ impl<'a> Draft<'a> {
         Err(Rejected::new(RejectedCode::Forbidden, format!("{} requires the role `{}`", what(), role.name())))
     }
 
-    /// Returns true from rules version 3, in which restrictions outlive rows, and credentials name their makers.
-    fn is_cautious(&self) -> bool {
-        self.state.version() >= crate::policy::CAUTIOUS_SINCE
-    }
-
     /// Checks that the actor is a directory with a current token, and returns its ID.
     fn need_directory(&self) -> Result<Id, Rejected> {
         if self.actor.kind != ActorKind::Directory {
@@ -551,10 +540,12 @@ pub(crate) fn decide(draft: &mut Draft, command: &Command) -> Result<(), Rejecte
     if let Body::Misnamed(()) = &command.body {
         return Err(invalid("the command's class does not match its kind"));
     }
-    let version = draft.state.version();
-    if version < VERSION {
-        let held = |error: NotInForce| Rejected::new(RejectedCode::Conflict, error.to_string());
-        command.body.needs_at_most(version).map_err(held)?;
+    let needed = command.body.since_version();
+    if needed > draft.state.version() {
+        let message = format!(
+            "this requires cluster version {needed}: upgrade all brokers, then run `selvedge cluster finalise`"
+        );
+        return Err(Rejected::new(RejectedCode::Conflict, message));
     }
     // During bootstrap no broker is registered yet; each kind that allows it checks the conditions.
     if command.actor.kind != ActorKind::Bootstrap
@@ -694,11 +685,8 @@ fn check_name(name: &str) -> Result<(), Rejected> {
     crate::name::check_object(name).map_err(|error| invalid(error.to_string()))
 }
 
-fn check_device_name(draft: &Draft, name: &str) -> Result<(), Rejected> {
-    match draft.is_cautious() {
-        true => crate::name::check_device(name).map_err(|error| invalid(error.to_string())),
-        false => check_name(name),
-    }
+fn check_device_name(name: &str) -> Result<(), Rejected> {
+    crate::name::check_device(name).map_err(|error| invalid(error.to_string()))
 }
 
 /// A caller is identified only by the hash of its secret, so no two tokens, logins, directories or enrolments can share

@@ -115,17 +115,8 @@ impl Policy {
 impl State {
     /// The end dates of a group's members, by their names in files.
     pub fn member_end_dates(&self, group: &Group) -> BTreeMap<String, String> {
-        let Some(local) = self.local_directory().filter(|local| local.id == group.directory && !self.has_list(group))
-        else {
-            let dated = group.users.iter().filter(|listed| listed.expires_ms != 0);
-            return dated.map(|listed| (crate::policy::name_now(self, listed), text(listed.expires_ms))).collect();
-        };
-        let entry = |user: User| {
-            let date = text(given(user.member_until_ms(group.number))?);
-            let is_unique = self.user_named(&user.user_name).is_ok();
-            Some((if is_unique { user.user_name } else { format!("{}/{}", local.name, user.user_name) }, date))
-        };
-        self.members_of(group).into_iter().filter_map(entry).collect()
+        let dated = group.users.iter().filter(|listed| listed.expires_ms != 0);
+        dated.map(|listed| (crate::policy::name_now(self, listed), text(listed.expires_ms))).collect()
     }
 
     /// Returns true if an end date has taken a user's access or one of their roles since the log was last written.

@@ -14,7 +14,7 @@ use crate::command::Disabled;
 use crate::decide::Beyond;
 use crate::decide::people::end_date::may_grant;
 use crate::end_date::Saved;
-use crate::policy::{CAUTIOUS_SINCE, is_there};
+use crate::policy::is_there;
 use crate::rows::{Account, Bar, User};
 use crate::state::{IndexKey, Table};
 use crate::{Event, Id, State};
@@ -219,7 +219,7 @@ impl LaterUser {
         }
         let directories =
             Vec::from_iter(saved.directory_ids().filter(|it| self.directory.is_none_or(|own| own == *it)));
-        if directories.is_empty() || self.names.is_empty() || saved.version() < CAUTIOUS_SINCE {
+        if directories.is_empty() || self.names.is_empty() {
             let name = self.names.first().map_or(id.to_string(), |name| format!("`{name}`"));
             let what = match self.was_disabled {
                 true => "was disabled".to_owned(),

@@ -146,7 +146,7 @@ impl Edits {
 }
 
 fn is_list(state: &State, scope: &Scope) -> bool {
-    matches!(scope, Scope::Entity(id, "Group") if state.group_without_users(*id).is_none_or(|row| state.has_list(&row)))
+    matches!(scope, Scope::Entity(id, "Group") if state.group_without_users(*id).is_none_or(|row| !row.is_pushed()))
 }
 
 /// The resources through which a permit can reach a segment's hosts. `None` if it has wildcards or networks or is delegated,

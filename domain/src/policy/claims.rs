@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::{Context, Fact};
-use crate::Feature;
 use crate::rows::{Directory, Login, User};
 use crate::state::{State, Unnamed};
 
@@ -32,13 +31,10 @@ pub(super) fn of(
     let names: BTreeSet<String> = all.filter(is_wanted).chain(wanted.into_iter().flatten().cloned()).collect();
     let value = |name: String| {
         let values = match (name.as_str(), claims.get(&name)) {
-            (name, _) if name == GROUPS || (is_groups(name) && state.supports(Feature::GroupClaims)) => {
-                groups(state, user, context)?
-            }
+            (name, _) if is_groups(name) => groups(state, user, context)?,
             (name, None) => pushed(user, &attributes, name)?,
             (name, Some(claim)) => {
-                let is_cautious = state.version() >= super::CAUTIOUS_SINCE;
-                let alike = pushed_names(&attributes).filter(|other| is_cautious && other.eq_ignore_ascii_case(name));
+                let alike = pushed_names(&attributes).filter(|other| other.eq_ignore_ascii_case(name));
                 let mut names = [name].into_iter().chain(alike.map(String::as_str));
                 names.find_map(|name| pushed(user, &attributes, name)).unwrap_or_else(|| claim.clone())
             }
@@ -85,15 +81,8 @@ pub(super) fn groups(state: &State, user: &User, context: &Context) -> Option<Ve
     let own =
         state.groups_of(user).flat_map(|group| [group.display_name, group.external_id]).filter(|name| !name.is_empty());
     // Only the user of a policy's test has no directory.
-    let are_all = match user.directory {
-        Some(directory) => state.first_pushed_group(directory).is_some(),
-        None => state.supports(Feature::GroupClaims) || state.count_of::<crate::rows::Group>(crate::Id::default()) > 0,
-    };
-    if are_all {
+    if user.directory.is_none_or(|directory| state.first_pushed_group(directory).is_some()) {
         return Some(own.collect());
-    }
-    if !state.supports(Feature::GroupClaims) {
-        return context.claims.get(GROUPS).cloned();
     }
     if context.unknown.iter().any(|fact| matches!(fact, Fact::Attribute(name) if is_groups(name))) {
         return None;

@@ -159,13 +159,10 @@ impl Context {
     }
 
     /// The approval that counts for an endpoint: only that of the most specific segment, whose owners gave it.
-    pub(super) fn approval(&self, endpoint: &Endpoint, matched: &[Matched], is_cautious: bool) -> Option<&Approval> {
+    pub(super) fn approval(&self, endpoint: &Endpoint, matched: &[Matched]) -> Option<&Approval> {
         let segment = matched.first()?.segment;
-        let mut own =
+        let own =
             self.approvals.iter().filter(|approval| approval.segment == segment && approval.until_ms > self.now_ms);
-        if !is_cautious {
-            return own.next();
-        }
         own.filter(|approval| approval.host.is_empty() || approval.host == endpoint.host.to_string())
             .max_by_key(|approval| approval.at_ms)
     }

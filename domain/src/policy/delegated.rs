@@ -36,7 +36,7 @@ impl<'a> Restricted<'a> {
         matched: &[Matched],
     ) -> Self {
         let Some(first) = matched.first().filter(|first| !first.confined_to.is_empty()) else { return Self::default() };
-        let Some(denied) = policies.denied() else { return Self::default() };
+        let denied = policies.denied();
         let mut found = Self { disabled: segments.blocked_siblings(first, endpoint).collect(), ..Self::default() };
         if !denied.resources.is_empty() {
             // A rule about a group that has both applies anyway.

@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 
 use super::cautious::folded;
 use super::tree::{GroupTest, Polarity, group_tests};
-use crate::decide::legacy;
 use crate::rows::{Group, Policy, Reference};
 use crate::state::Shared;
-use crate::{Feature, Id, State};
+use crate::{Id, State};
 
 impl State {
     /// A policy that may take access away from a group's members, by the group or by the attribute `groups`.
@@ -32,12 +31,8 @@ impl State {
     /// The names and IDs of a group that policies deny in the attribute `groups`, which a rename must not lift.
     pub(crate) fn denied_names(&self, group: &Group) -> Vec<String> {
         let mut names = names_of(group);
-        if self.supports(Feature::TypedConditions) {
-            let values = BTreeSet::from_iter(self.group_tests(Polarity::Denies).filter_map(|(_, test)| test.value));
-            names.retain(|name| values.contains(name));
-        } else {
-            legacy::policy_text::retain_denied(self, &mut names);
-        }
+        let values = BTreeSet::from_iter(self.group_tests(Polarity::Denies).filter_map(|(_, test)| test.value));
+        names.retain(|name| values.contains(name));
         Vec::from_iter(names)
     }
 
@@ -45,14 +40,6 @@ impl State {
     pub(crate) fn grants_by_attribute(&self, group: &Group) -> bool {
         let names = names_of(group);
         self.group_tests(Polarity::Grants).any(|(_, test)| concerns(&test, &names))
-    }
-
-    /// Returns true if a policy may compare the attribute `groups` with a text, which may also mean a provider's claim.
-    pub(crate) fn compares_groups(&self, policy: &Policy, text: &str) -> bool {
-        match self.supports(Feature::TypedConditions) {
-            true => group_tests(&policy.template).iter().any(|test| concerns(test, &[folded(text)].into())),
-            false => legacy::policy_text::compares(policy, text),
-        }
     }
 
     fn denying_by_reference(&self, group: Id) -> Option<String> {
@@ -69,6 +56,11 @@ impl State {
             tests.map(move |test| (policy.name.clone(), test))
         })
     }
+}
+
+/// Returns true if a policy may compare the attribute `groups` with a text, which may also mean a provider's claim.
+pub(crate) fn compares_groups(policy: &Policy, text: &str) -> bool {
+    group_tests(&policy.template).iter().any(|test| concerns(test, &[folded(text)].into()))
 }
 
 /// The values that a group adds to the attribute `groups`, folded.

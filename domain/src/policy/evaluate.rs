@@ -19,9 +19,9 @@ use super::{Context, Fact, PolicyIndex, PolicyRef, Principal, Request, claims, c
 use crate::end_date::has_passed;
 use crate::id::Id;
 use crate::name::Host;
+use crate::rows;
 use crate::segment::{Endpoint, Fate, Matched, SegmentIndex};
 use crate::state::{IndexKey, State, Table};
-use crate::{Feature, rows};
 
 /// Longest validity of a verdict that depends on the current time or the age of a login, in milliseconds.
 pub const TIMED_VERDICT_MS_MAX: u64 = 60_000;
@@ -183,7 +183,7 @@ pub(super) fn judged(
     subject: Result<Subject, Reason>,
 ) -> Verdict {
     let mut verdict = Verdict::denial(segments, policies, request);
-    match subject.and_then(|subject| prepare(subject, segments, policies, policies.tags(), request, &verdict)) {
+    match subject.and_then(|subject| prepare(subject, segments, policies.tags(), request, &verdict)) {
         Ok(asked) => drop(asked.judge(policies, &mut verdict, &[])),
         Err(reason) => verdict.reason = reason,
     }
@@ -198,7 +198,7 @@ pub(super) fn permitted(
     subject: Result<Subject, Reason>,
 ) -> (Verdict, Vec<Permit>) {
     let mut verdict = Verdict::denial(segments, policies, request);
-    let asked = subject.and_then(|subject| prepare(subject, segments, policies, policies.tags(), request, &verdict));
+    let asked = subject.and_then(|subject| prepare(subject, segments, policies.tags(), request, &verdict));
     let outcomes = match asked {
         Ok(asked) => asked.judge(policies, &mut verdict, &[]),
         Err(reason) => {
@@ -220,12 +220,12 @@ pub(super) fn judged_twice(
     subject: Result<Subject, Reason>,
 ) -> [Verdict; 2] {
     let [mut one, mut other] = sides.map(|(segments, policies)| Verdict::denial(segments, policies, request));
-    if !one.has_same_destination(&other) || sides[0].1.is_cautious() != sides[1].1.is_cautious() {
+    if !one.has_same_destination(&other) {
         return sides.map(|(segments, policies)| judged(segments, policies, request, subject.clone()));
     }
     let mut tags = sides[0].1.tags().clone();
     tags.extend(sides[1].1.tags());
-    match subject.and_then(|subject| prepare(subject, sides[0].0, sides[0].1, &tags, request, &one)) {
+    match subject.and_then(|subject| prepare(subject, sides[0].0, &tags, request, &one)) {
         Ok(asked) => {
             let known = asked.judge(sides[0].1, &mut one, &[]);
             asked.judge(sides[1].1, &mut other, &known);
@@ -241,19 +241,18 @@ impl Verdict {
         let Request { endpoint, context, .. } = request;
         let segments = &*segments.for_request(context);
         let mut matched = segments.matched(endpoint);
-        let (mut covering, mut restricted) = (Vec::new(), Restricted::default());
-        if policies.is_cautious() {
-            covering = segments.covering(endpoint, &endpoint.host, &matched);
-            let is_unknown = context.unknown.contains(&Fact::Address);
-            if is_unknown {
-                covering.extend(segments.covering_any_address(endpoint, &matched));
-            } else if let Some(address) = context.resolved {
-                covering.extend(segments.covering(endpoint, &Host::Address(address.to_canonical()), &matched));
-            }
-            if is_unknown || context.resolved.is_some() {
-                restricted = Restricted::around(segments, policies, endpoint, &matched);
-            }
+        let mut covering = segments.covering(endpoint, &endpoint.host, &matched);
+        let is_unknown = context.unknown.contains(&Fact::Address);
+        if is_unknown {
+            covering.extend(segments.covering_any_address(endpoint, &matched));
+        } else if let Some(address) = context.resolved {
+            covering.extend(segments.covering(endpoint, &Host::Address(address.to_canonical()), &matched));
         }
+        let restricted = if is_unknown || context.resolved.is_some() {
+            Restricted::around(segments, policies, endpoint, &matched)
+        } else {
+            Restricted::default()
+        };
         // A wider application that is disabled counts only where it takes access away.
         if !matched.is_empty() {
             covering.extend(matched.extract_if(1.., |segment| segment.disabled));
@@ -287,7 +286,6 @@ impl Verdict {
 fn prepare<'a>(
     subject: Subject,
     segments: &SegmentIndex,
-    policies: &PolicyIndex,
     tags: &'a Tags,
     request: &'a Request,
     verdict: &Verdict,
@@ -313,7 +311,7 @@ fn prepare<'a>(
         return Err(Reason::NotForPhones);
     }
     super::delegated::check_address(request, &verdict.matched)?;
-    Asked::new(subject, request, tags, verdict, policies.is_cautious())
+    Asked::new(subject, request, tags, verdict)
 }
 
 /// Name of an entity type. An alias, because `serde` would borrow a plain `&str` from its input.
@@ -423,7 +421,7 @@ impl Subject {
         } else if let Some(user) = (self.kind == "User").then(|| state.by_id::<rows::User>(self.id)).flatten() {
             let user = user.at(context.now_ms);
             self.tags = claims::of(state, &user, context, wanted);
-            if state.supports(Feature::GroupClaims) && self.tags.keys().any(|name| claims::is_groups(name)) {
+            if self.tags.keys().any(|name| claims::is_groups(name)) {
                 for group in state.groups_of(&user) {
                     self.group_aliases.extend(group.aliases().map(str::to_owned));
                 }
@@ -456,7 +454,7 @@ impl Subject {
     pub fn candidates<'i>(&self, policies: &'i PolicyIndex, verdict: &Verdict) -> Vec<&'i Arc<Loaded>> {
         let mut principals = self.scopes();
         let mut found = policies.candidates(&principals, &resource_scopes(&verdict.matched));
-        if policies.is_cautious() && !(self.former_groups.is_empty() && verdict.covering.is_empty()) {
+        if !(self.former_groups.is_empty() && verdict.covering.is_empty()) {
             principals.extend(self.former_groups.iter().map(|&group| Scope::Entity(group, "Group")));
             let resources = resource_scopes(&[&verdict.matched[..], &verdict.covering].concat());
             found.extend(policies.candidates(&principals, &resources).into_iter().filter(|loaded| loaded.forbids()));
@@ -513,7 +511,6 @@ pub(super) struct Asked<'a> {
     context: &'a Context,
     clocks: Entity,
     pub is_egress: bool,
-    pub is_cautious: bool,
     /// Names of the facts that are unknown.
     pub unknown: BTreeSet<String>,
     covering: Vec<Matched>,
@@ -521,21 +518,12 @@ pub(super) struct Asked<'a> {
 }
 
 impl<'a> Asked<'a> {
-    pub fn new(
-        mut subject: Subject,
-        request: &'a Request,
-        tags: &'a Tags,
-        verdict: &Verdict,
-        is_cautious: bool,
-    ) -> Result<Self, Reason> {
+    pub fn new(mut subject: Subject, request: &'a Request, tags: &'a Tags, verdict: &Verdict) -> Result<Self, Reason> {
         let unanswerable = |message: String| Reason::Unanswerable { message };
         let is_egress = verdict.matched.first().is_some_and(|segment| segment.internet);
-        let approval = request.context.approval(&request.endpoint, &verdict.matched, is_cautious);
-        let mut unknown = BTreeSet::new();
-        if is_cautious {
-            subject.spell_tags_as(&tags.attributes);
-            unknown = request.context.unknown_paths(&subject.tags);
-        }
+        let approval = request.context.approval(&request.endpoint, &verdict.matched);
+        subject.spell_tags_as(&tags.attributes);
+        let unknown = request.context.unknown_paths(&subject.tags);
         let local = |zone: &String| Some((zone.clone(), clock::local(request.context.now_ms, zone)?));
         let clocks = tags.zones.iter().filter_map(local);
         let clocks = Entity::new_with_tags(clocks_uid(), [], [], clocks).map_err(|e| unanswerable(e.to_string()))?;
@@ -548,7 +536,6 @@ impl<'a> Asked<'a> {
             context: &request.context,
             clocks,
             is_egress,
-            is_cautious,
             unknown,
             covering: verdict.covering.clone(),
             aliases: verdict.aliases.clone(),
@@ -642,7 +629,7 @@ impl<'a> Asked<'a> {
                 Outcome::Unsatisfied
             }
             Ok(body) => {
-                let alone = body.cautious.as_ref().filter(|_| self.is_cautious).unwrap_or(&body.alone);
+                let alone = body.cautious.as_ref().unwrap_or(&body.alone);
                 let own = self.evaluate(alone, entities, body.reads);
                 let is_denied_as = |host: &Host, account| {
                     let request =

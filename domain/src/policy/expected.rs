@@ -3,7 +3,6 @@
 use std::cell::LazyCell;
 
 use super::{Claimed, Context, ELSEWHERE, PolicyIndex, Principal, Request, TalkPolicies, decide};
-use crate::Feature;
 use crate::id::Id;
 use crate::name::Host;
 use crate::rows::{self, Transport, Workload};
@@ -174,7 +173,7 @@ fn verdict(
 /// Whom a test is about, each with a state that has them. A test of a denial is also about namesakes in other directories.
 fn subjects(state: &State, expected: &Expected) -> Result<Vec<(State, Principal)>, Problem> {
     let named = |table, name: &str, only: Option<Id>| match state.all_named(table, name) {
-        all if all.len() > 1 && !expected.allowed && state.supports(Feature::NamesakeDenies) => all,
+        all if all.len() > 1 && !expected.allowed => all,
         _ => Vec::from_iter(only),
     };
     match (expected.user.as_str(), &expected.groups[..], expected.workload.as_str()) {

@@ -185,9 +185,7 @@ pub(super) fn explained(
         position: state.position(),
         reason: verdict.reason.clone(),
     };
-    let asked = found
-        .clone()
-        .and_then(|subject| Asked::new(subject, request, policies.tags(), &verdict, policies.is_cautious()).ok());
+    let asked = found.clone().and_then(|subject| Asked::new(subject, request, policies.tags(), &verdict).ok());
     let mut traced = Vec::new();
     if let Some(asked) = asked.filter(|_| !verdict.matched.is_empty() && verdict.reason != Reason::Stale) {
         let mut about = policies.about(&resource_scopes(&verdict.matched));
@@ -335,7 +333,7 @@ fn missing_facts(asked: &Asked<'_>, request: &Request, traced: &[Traced]) -> (Ve
     };
     let mut unknown: Vec<String> = read.intersection(&asked.unknown).filter_map(why).collect();
     unknown.dedup();
-    let doubtful = context.unknown_profiles().filter(|name| asked.is_cautious && profiles.contains(*name));
+    let doubtful = context.unknown_profiles().filter(|name| profiles.contains(*name));
     unknown.extend(doubtful.map(|name| format!("posture `{name}`: its facts are missing or too old")));
     let mut absent = Vec::new();
     for name in tags.attributes.into_iter().filter(|name| !asked.subject.tags.contains_key(name)) {
@@ -451,11 +449,7 @@ fn unmet_parts(
     let by_name = parts(&bound(&loaded.row, |reference| name_now(state, reference)).ok()?);
     let mut unmet = Vec::new();
     for (part, named) in by_id.into_iter().zip(by_name) {
-        let part_alone = if asked.is_cautious {
-            rewrite(&part.alone, loaded.forbids(), &namesakes(&loaded.row))
-        } else {
-            part.alone
-        };
+        let part_alone = rewrite(&part.alone, loaded.forbids(), &namesakes(&loaded.row));
         let error = match asked.ask_alone(&alone(part_alone)?, entities) {
             Outcome::Satisfied => continue,
             Outcome::Unsatisfied => None,

@@ -1,4 +1,4 @@
-//! Finds denies that a caller can get around: through a narrower segment, by address, or by `egress`.
+//! Finds denies that a caller can get around: by address, or by `egress`.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,8 +30,6 @@ pub struct Gap {
 /// The ways around a deny.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GapKind {
-    /// A narrower segment takes hosts from a denied one. Only before rules version 3.
-    Hidden,
     /// The denied hosts can be reached by their addresses.
     Address,
     /// The deny is not about `egress`.
@@ -63,9 +61,6 @@ pub fn gaps(state: &State, index: &SegmentIndex, policies: &PolicyIndex) -> Vec<
         let is_connect_only = serde_json::from_str::<Value>(&deny.row.template).is_ok_and(|template| {
             template["action"]["op"] != "All" && !template["action"].to_string().contains("egress")
         });
-        if !policies.is_cautious() {
-            gaps.extend(search.hidden(deny, &denied, &overlaps));
-        }
         gaps.extend(search.by_address(deny, &denied));
         if is_connect_only {
             gaps.extend(search.by_egress(deny, limit.is_some(), &denied, &overlaps));
@@ -84,13 +79,10 @@ pub fn denies_of_networks(state: &State, policies: &PolicyIndex) -> Vec<String> 
     denies.filter(|deny| names_one(deny.row.id())).map(|deny| deny.row.name.clone()).collect()
 }
 
-/// A host or network of a segment that a broader one also contains, with a common port.
+/// A segment with a host or network that a broader one also contains, and a common port.
 struct Overlap<'a> {
     narrower: &'a Segment,
     broader: &'a Segment,
-    target: &'a str,
-    /// The broader one does not match there.
-    is_hidden: bool,
 }
 
 struct Search<'a> {
@@ -103,27 +95,6 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    fn hidden(&self, deny: &Loaded, denied: &BTreeMap<Id, &Segment>, overlaps: &[Overlap<'_>]) -> Option<Gap> {
-        let is_gap = |overlap: &&Overlap<'_>| {
-            overlap.is_hidden
-                && denied.contains_key(&overlap.broader.id())
-                && !denied.contains_key(&overlap.narrower.id())
-                && (overlap.narrower.internet || !overlap.broader.internet)
-                && self.permit(deny, overlap.narrower).is_some()
-        };
-        let Overlap { narrower, broader, target, .. } = overlaps.iter().find(is_gap)?;
-        let (policy, narrower, broader) = (deny.row.name.clone(), &narrower.name, &broader.name);
-        Some(Gap {
-            kind: GapKind::Hidden,
-            message: format!(
-                "policy `{policy}` denies application `{broader}`, but not `{target}`, which matches the more \
-                 specific application `{narrower}`"
-            ),
-            advice: format!("add application `{narrower}` to the policy, or finalise the upgrade to cluster version 3"),
-            policy,
-        })
-    }
-
     fn by_address(&self, deny: &Loaded, denied: &BTreeMap<Id, &Segment>) -> Option<Gap> {
         let has_networks = |segment: &&Segment| !segment.networks.is_empty();
         let open: Vec<&Segment> =
@@ -132,13 +103,13 @@ impl Search<'_> {
         let mut only_named = denied.values().filter(|named| !named.hosts.is_empty() && named.networks.is_empty());
         let (named, other, permit) = only_named.find_map(|named| {
             // Whoever also denies a part of the network, with these ports, has thought of the addresses.
-            let closed: Vec<_> = closed.iter().filter(|closed| common_port(named, closed).is_some()).collect();
+            let closed: Vec<_> = closed.iter().filter(|closed| share_ports(named, closed)).collect();
             let leads_there = |other: &&&Segment| {
                 let shares_connectors =
                     other.connector_groups.iter().any(|group| named.connector_groups.contains(group));
                 named.internet == other.internet
                     && (named.internet || shares_connectors)
-                    && common_port(named, other).is_some()
+                    && share_ports(named, other)
                     && !closed.iter().any(|closed| share_addresses(closed, other))
             };
             open.iter().filter(leads_there).find_map(|other| Some((named, other, self.permit(deny, other)?)))
@@ -242,17 +213,14 @@ fn overlaps<'a>(index: &SegmentIndex, segments: &'a [Segment]) -> Vec<Overlap<'a
     let by_id: BTreeMap<Id, &Segment> = segments.iter().map(|segment| (segment.id(), segment)).collect();
     let mut overlaps = Vec::new();
     for narrower in segments {
-        for (target, host) in
-            narrower.hosts.iter().chain(&narrower.networks).filter_map(|target| Some((target, sample(target)?)))
-        {
+        for host in narrower.hosts.iter().chain(&narrower.networks).filter_map(|target| sample(target)) {
             let any_port = Endpoint { host, port: 0, transport: crate::rows::Transport::Tcp };
             let considered = index.considered(&any_port);
             for broader in considered.iter().skip_while(|one| one.segment != narrower.id()).skip(1) {
                 let Some(broader) = by_id.get(&broader.segment) else { continue };
-                let Some((transport, port)) = common_port(narrower, broader) else { continue };
-                let matched = index.matched(&Endpoint { port, transport, ..any_port.clone() });
-                let is_hidden = matched.iter().all(|one| one.segment != broader.id());
-                overlaps.push(Overlap { narrower, broader, target, is_hidden });
+                if share_ports(narrower, broader) {
+                    overlaps.push(Overlap { narrower, broader });
+                }
             }
         }
     }
@@ -277,9 +245,7 @@ fn share_addresses(one: &Segment, other: &Segment) -> bool {
     networks(one).iter().any(|one| others.iter().any(|other| one.contains(other) || other.contains(one)))
 }
 
-fn common_port(one: &Segment, other: &Segment) -> Option<(crate::rows::Transport, u16)> {
+fn share_ports(one: &Segment, other: &Segment) -> bool {
     let mut pairs = one.ports.iter().flat_map(|one| other.ports.iter().map(move |other| (one, other)));
-    let (one, other) = pairs
-        .find(|(one, other)| one.transport == other.transport && one.first <= other.last && other.first <= one.last)?;
-    Some((one.transport(), u16::try_from(one.first.max(other.first)).ok()?))
+    pairs.any(|(one, other)| one.transport == other.transport && one.first <= other.last && other.first <= one.last)
 }

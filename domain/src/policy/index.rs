@@ -9,8 +9,7 @@ use serde_json::Value;
 use super::context::Reads;
 use super::denied_hosts::DeniedHosts;
 use super::template::{Tags, Times, asked_of, conjuncts, each_entity, reads_login_strength};
-use super::{CAUTIOUS_SINCE, PolicyRef, cautious};
-use crate::Feature;
+use super::{PolicyRef, cautious};
 use crate::id::Id;
 use crate::rows::{self, PolicyMode};
 use crate::state::{State, Table, TableSnapshot};
@@ -30,7 +29,6 @@ pub enum Broken {
 #[derive(Clone, Debug, Default)]
 pub struct PolicyIndex {
     revision: u64,
-    is_cautious: bool,
     rows: TableSnapshot,
     by_id: OrdMap<Id, Arc<Loaded>>,
     /// By principal, then by resource.
@@ -40,8 +38,7 @@ pub struct PolicyIndex {
     talk: OrdMap<Id, rows::Policy>,
     /// Policies that have tests.
     tested: OrdSet<Id>,
-    /// None before [`Feature::AliasDenies`].
-    denied: Option<OnceLock<Denied>>,
+    denied: OnceLock<Denied>,
 }
 
 /// What administrators' policies take access away from.
@@ -162,10 +159,9 @@ impl PolicyIndex {
 
     /// Builds the index of another state; unchanged policies are not read again.
     pub fn rebuild(&self, state: &State) -> Self {
-        let (is_cautious, rows) = (state.version() >= CAUTIOUS_SINCE, state.snapshot_of(Table::Policy));
+        let rows = state.snapshot_of(Table::Policy);
         let (gone, new) = (self.rows.rows_not_in::<rows::Policy>(&rows), rows.rows_not_in(&self.rows));
-        let denied = state.supports(Feature::AliasDenies).then(OnceLock::new);
-        let mut index = Self { revision: super::revision(state), is_cautious, rows, denied, ..self.clone() };
+        let mut index = Self { revision: super::revision(state), rows, denied: OnceLock::new(), ..self.clone() };
         let gone: Vec<Arc<Loaded>> = gone.iter().filter_map(|row| index.remove(row.id())).collect();
         if gone.iter().any(|loaded| loaded.tags != Tags::default()) {
             index.tags = Tags::default();
@@ -177,8 +173,7 @@ impl PolicyIndex {
 
     /// An index of other policies, for the same revision.
     pub(super) fn with_only(&self, rows: impl Iterator<Item = rows::Policy>) -> Self {
-        let denied = self.denied.as_ref().map(|_| OnceLock::new());
-        let mut index = Self { revision: self.revision, is_cautious: self.is_cautious, denied, ..Self::default() };
+        let mut index = Self { revision: self.revision, ..Self::default() };
         rows.for_each(|row| index.insert(row));
         index
     }
@@ -239,8 +234,8 @@ impl PolicyIndex {
         self.talk.values()
     }
 
-    /// What administrators' policies take access away from; none if that covers no aliases yet.
-    pub(super) fn denied(&self) -> Option<&Denied> {
+    /// What administrators' policies take access away from.
+    pub(super) fn denied(&self) -> &Denied {
         let find = || {
             let mut denied = Denied::default();
             for loaded in self.all().filter(|it| it.row.scope.is_none() && it.row.allow.is_none()) {
@@ -252,7 +247,7 @@ impl PolicyIndex {
             }
             denied
         };
-        Some(self.denied.as_ref()?.get_or_init(find))
+        self.denied.get_or_init(find)
     }
 
     /// Returns true if any policy has tests.
@@ -283,11 +278,6 @@ impl PolicyIndex {
             [Scope::Any] => among(&loaded.row, "resource")?.iter().map(only).collect(),
             scopes => scopes.iter().map(only).collect(),
         }
-    }
-
-    /// Returns true if doubts count against the caller under the rules that the index was built for.
-    pub fn is_cautious(&self) -> bool {
-        self.is_cautious
     }
 
     /// Every policy, ordered by ID.
@@ -509,7 +499,7 @@ impl Body {
 
 /// Returns true if a policy's scope has only the action `egress`, and only users. The schema before version 5 refused every such
 /// policy, so no earlier permit opens the internet to users.
-pub(crate) fn is_about_user_egress(policy: &Value) -> bool {
+fn is_about_user_egress(policy: &Value) -> bool {
     let (action, principal) = (&policy["action"], &policy["principal"]);
     let kind = if principal["op"] == "is" { &principal["entity_type"] } else { &principal["entity"]["type"] };
     action["op"] == "==" && action["entity"]["id"] == "egress" && (kind == "User" || kind == "Group")

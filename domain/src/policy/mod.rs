@@ -7,7 +7,7 @@
 //! **Invariants:**
 //! - anything that no permit allows is denied, and a forbid overrides every permit;
 //! - a relevant policy that cannot be evaluated denies the request, with that policy's ID: Cedar alone would skip it;
-//! - from rules version 3, an unknown fact counts against the caller (`cautious`);
+//! - an unknown fact counts against the caller (`cautious`);
 //! - references bind to IDs, which are never reused: a reference to a deleted object matches nothing;
 //! - indexes built from another policy revision than the state's deny.
 //!
@@ -68,13 +68,13 @@ pub use accounts::{
     server_kind,
 };
 pub use audience::{Audience, Edits};
-pub(crate) use cautious::granting;
 pub use claims::group_names;
 pub(crate) use claims::{GROUPS, withdrawn};
 pub(crate) use clock::DAYS;
 pub use compile::{Error, compile, expand};
 pub use context::{Approval, Attested, CLIENT_TYPES, Claimed, Context, ELSEWHERE, PLATFORMS};
 pub use delegated::{SAME_SERVER, has_possible_aliases, names_to_compare};
+pub(crate) use denied::compares_groups;
 pub(crate) use denied_hosts::DeniedHosts;
 pub use entitlement::{Entitlement, Entitlements, sample_hosts};
 pub use evaluate::{Permit, Reason, TIMED_VERDICT_MS_MAX, Verdict, decide};
@@ -85,7 +85,6 @@ pub use explain::{
 pub use fact::Fact;
 pub use gaps::{Gap, GapKind, denies_of_networks, gaps};
 pub(crate) use index::is_about_accounts;
-pub(crate) use index::is_about_user_egress;
 pub use index::{Broken, PolicyIndex};
 pub(crate) use names::{Effects, directory_of, names_in, resolve, without_names};
 pub use names::{is_there, mistaken, name_now, profiles, rule_now, text_now, unresolved};
@@ -98,10 +97,7 @@ pub use schema::{DEREFERENCES_MAX, SCHEMA};
 pub(crate) use short::seconds as parse_seconds;
 pub use step_up::{StepUp, step_up};
 pub use talk::{Talk, TalkPolicies, is_about_talk};
-pub(crate) use template::{context_path, reads_login_strength};
-
-/// First rules version in which doubts count against the caller.
-pub const CAUTIOUS_SINCE: u32 = 3;
+pub(crate) use template::context_path;
 
 /// The identity whose permissions apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -84,7 +84,7 @@ pub fn name_now(state: &State, reference: &Reference) -> String {
         }
     };
     match directory.and_then(|id| state.by_id::<Directory>(id)) {
-        Some(directory) if !is_right || needs_directory(state, reference, &directory, &name) => {
+        Some(directory) if !is_right || needs_directory(reference, &directory, &name) => {
             format!("{}/{name}", directory.name)
         }
         _ => name,
@@ -92,9 +92,9 @@ pub fn name_now(state: &State, reference: &Reference) -> String {
 }
 
 /// A deny that was written with a directory covers only that one. Its bare name would mean all of them.
-fn needs_directory(state: &State, reference: &Reference, directory: &Directory, name: &str) -> bool {
+fn needs_directory(reference: &Reference, directory: &Directory, name: &str) -> bool {
     let has_it = |name: &str| name.split_once('/').is_some_and(|(it, _)| it.eq_ignore_ascii_case(&directory.name));
-    reference.denies && has_it(&reference.name) && !has_it(name) && state.supports(crate::Feature::QualifiedDenies)
+    reference.denies && has_it(&reference.name) && !has_it(name)
 }
 
 /// The text of a policy, with the current names of the objects it refers to. `is_same` returns true if two names are

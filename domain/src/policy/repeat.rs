@@ -122,7 +122,6 @@ impl Inputs {
             (Verdict::denial(segments, policies, &request), Verdict::denial(other_segments, other_policies, &request));
         let (candidates, others) = (subject.candidates(policies, &one), subject.candidates(other_policies, &other));
         one.has_same_destination(&other)
-            && policies.is_cautious() == other_policies.is_cautious()
             && candidates.iter().map(|loaded| &loaded.row).eq(others.iter().map(|loaded| &loaded.row))
     }
 

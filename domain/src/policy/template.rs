@@ -276,7 +276,7 @@ pub(super) fn asked_of(set: &str, expression: &Value, names: &mut BTreeSet<Strin
     }
 }
 
-/// Returns true if a stored policy reads the methods or levels of a login, which rules version 3 added.
+/// Returns true if a stored policy reads the methods or levels of a login.
 pub(crate) fn reads_login_strength(template: &str) -> bool {
     ["\"attr\":\"auth_methods\"", "\"attr\":\"auth_levels\""].iter().any(|attribute| template.contains(attribute))
 }

@@ -122,9 +122,4 @@ impl Passkey {
     pub fn label(&self) -> &str {
         if self.name.is_empty() { "First passkey" } else { &self.name }
     }
-
-    /// Returns true if it has a field that rules version 4 added.
-    pub(crate) fn has_details(&self) -> bool {
-        !self.credential_id.is_empty() || !self.name.is_empty()
-    }
 }

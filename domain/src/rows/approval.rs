@@ -69,7 +69,7 @@ pub struct AccessRequest {
     /// Why, in their words.
     #[prost(string, tag = "12")]
     pub comment: String,
-    /// Answered by a team lead who could not answer otherwise. Since version 5.
+    /// Answered by a team lead who could not answer otherwise.
     #[prost(bool, tag = "13")]
     pub by_lead: bool,
 }

@@ -53,7 +53,7 @@ pub struct Cluster {
     /// The position at which the rules went from version 1 straight to 4 or later. Earlier sign-ins have no rows.
     #[prost(message, optional, tag = "20")]
     pub version_1_until: Option<Id>,
-    /// `None` until the autopilot is first turned on. Since version 5.
+    /// `None` until the autopilot is first turned on.
     #[prost(message, optional, tag = "22")]
     pub autopilot: Option<Autopilot>,
 }
@@ -140,7 +140,7 @@ pub struct Region {
     /// Degrees east.
     #[prost(double, tag = "4")]
     pub longitude: f64,
-    /// See [`State::may_copy_audit`](crate::State::may_copy_audit). Since version 5.
+    /// See [`State::may_copy_audit`](crate::State::may_copy_audit).
     #[prost(string, tag = "5")]
     pub audit_boundary: String,
 }

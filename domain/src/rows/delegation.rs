@@ -6,7 +6,7 @@ use crate::policy::{is_there, name_now};
 use crate::spec;
 use crate::state::{IndexKey, Shared, State, Table};
 
-/// The leads of a segment group, and what is allotted to it. Since version 4.
+/// The leads of a segment group, and what is allotted to it.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Delegation {
     /// ID.

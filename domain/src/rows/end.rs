@@ -34,10 +34,10 @@ pub struct Device {
     /// Disabled by an administrator, who can enable it again.
     #[prost(bool, tag = "9")]
     pub disabled: bool,
-    /// Set for a phone, whose `key_sha256` is that of its WireGuard key. Since version 4.
+    /// Set for a phone, whose `key_sha256` is that of its WireGuard key.
     #[prost(message, optional, tag = "10")]
     pub phone: Option<Phone>,
-    /// Its user can sign in, but reaches nothing until an administrator approves it. Since version 5.
+    /// Its user can sign in, but reaches nothing until an administrator approves it.
     #[prost(bool, tag = "11")]
     pub unapproved: bool,
 }
@@ -246,16 +246,16 @@ pub struct Certificate {
     /// Generation of its subject when it was issued.
     #[prost(uint64, tag = "6")]
     pub generation: u64,
-    /// Serial of the authority that signs the certificate. Since version 4.
+    /// Serial of the authority that signs the certificate.
     #[prost(uint64, tag = "7")]
     pub authority: u64,
-    /// Serial of the newest authority that the holder has stored; none if its build does not say. Since version 4.
+    /// Serial of the newest authority that the holder has stored; none if its build does not say.
     #[prost(uint64, optional, tag = "8")]
     pub knows: Option<u64>,
     /// When it entered the log; 0 before version 4.
     #[prost(uint64, tag = "9")]
     pub issued_ms: u64,
-    /// Its holder has been issued a newer certificate. Since version 4.
+    /// Its holder has been issued a newer certificate.
     #[prost(bool, tag = "10")]
     pub renewed: bool,
 }

@@ -119,10 +119,10 @@ pub struct Ephemeral {
     /// When it ends, unless it presents another token.
     #[prost(uint64, tag = "15")]
     pub expires_ms: u64,
-    /// Serial of the authority that signs the certificate. Since version 4.
+    /// Serial of the authority that signs the certificate.
     #[prost(uint64, tag = "16")]
     pub authority: u64,
-    /// Serial of the newest authority that the holder has stored; none if its build does not say. Since version 4.
+    /// Serial of the newest authority that the holder has stored; none if its build does not say.
     #[prost(uint64, optional, tag = "17")]
     pub knows: Option<u64>,
 }

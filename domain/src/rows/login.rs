@@ -60,7 +60,7 @@ pub struct Login {
     /// Claims that the directory began to use after this login.
     #[prost(string, repeated, tag = "16")]
     pub unasked: Vec<String>,
-    /// The session at the OpenID provider. Since version 4.
+    /// The session at the OpenID provider.
     #[prost(message, optional, tag = "17")]
     pub provider_session: Option<super::ProviderSession>,
 }

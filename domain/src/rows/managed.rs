@@ -4,7 +4,7 @@ use super::Row;
 use crate::spec::{Key, Kind};
 use crate::state::{State, Table};
 
-/// Says that an object should be changed somewhere else. It prevents nothing. Since version 3.
+/// Says that an object should be changed somewhere else. It prevents nothing.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Managed {
     /// Kind of the object.

@@ -29,13 +29,13 @@ pub struct Directory {
     /// The local directory, whose users administrators invite. There is at most one.
     #[prost(bool, tag = "7")]
     pub is_local: bool,
-    /// SHA-256 of the SCIM token that was last replaced or revoked, so that its use can be recorded. Since version 4.
+    /// SHA-256 of the SCIM token that was last replaced or revoked, so that its use can be recorded.
     #[prost(bytes = "vec", tag = "8")]
     pub former_token_sha256: Vec<u8>,
-    /// The GitHub organisation of its users, set by the first sign-in. Since version 4.
+    /// The GitHub organisation of its users, set by the first sign-in.
     #[prost(message, optional, boxed, tag = "12")]
     pub github: Option<Box<crate::command::GithubOrganisation>>,
-    /// Set while `selvedge directory sync` is expected to run. Since version 4.
+    /// Set while `selvedge directory sync` is expected to run.
     #[prost(message, optional, boxed, tag = "15")]
     pub sync: Option<Box<super::DirectorySync>>,
 }
@@ -120,7 +120,7 @@ pub struct User {
     /// How often `generation` was raised only to sign the user out everywhere.
     #[prost(uint64, tag = "17")]
     pub sign_outs: u64,
-    /// End date; 0 for none. Since version 4.
+    /// End date; 0 for none.
     #[prost(uint64, tag = "40")]
     pub expires_ms: u64,
     /// The log has recorded that the end date has passed. Decisions use [`User::at`].
@@ -217,7 +217,7 @@ pub struct Bar {
     /// As in [`User`].
     #[prost(enumeration = "AdminRole", tag = "5")]
     pub disabled_by: i32,
-    /// End date; 0 for none. Since version 4.
+    /// End date; 0 for none.
     #[prost(uint64, tag = "6")]
     pub expires_ms: u64,
     /// The user was not disabled, so only the end date is passed on.
@@ -261,26 +261,26 @@ pub struct Group {
     /// The administrator's role that its members have.
     #[prost(enumeration = "AdminRole", tag = "9")]
     pub role: i32,
-    /// Names that administrators have replaced, the latest first. Since version 4.
+    /// Names that administrators have replaced, the latest first.
     #[prost(string, repeated, tag = "20")]
     pub former_names: Vec<String>,
-    /// It counts only where a policy takes access away. Since version 4.
+    /// It counts only where a policy takes access away.
     #[prost(bool, tag = "21")]
     pub disabled: bool,
-    /// Names and IDs that its directory replaced while a policy denied them in the attribute `groups`. Since version 4.
+    /// Names and IDs that its directory replaced while a policy denied them in the attribute `groups`.
     #[prost(string, repeated, tag = "22")]
     pub denied_names: Vec<String>,
     /// The members of a group that was created here, including those who were deleted, have expired or do not exist yet.
     #[prost(message, repeated, tag = "10")]
     pub users: Vec<Reference>,
-    /// A group of the local directory that an administrator created, and that was never pushed. Since version 4.
+    /// A group of the local directory that an administrator created, and that was never pushed.
     #[prost(bool, tag = "11")]
     pub is_local: bool,
-    /// Pruning leaves it alone. Since version 5. A new field must have a lower tag: see `state/long_lists.rs`.
+    /// Pruning leaves it alone. A new field must have a lower tag: see `state/long_lists.rs`.
     #[prost(bool, tag = "23")]
     pub is_kept: bool,
     /// Entries that files may still list: those that were removed from a group of administrators or leads, and those whose
-    /// name was given to a successor. Since version 5.
+    /// name was given to a successor.
     #[prost(message, repeated, tag = "24")]
     pub former_users: Vec<Reference>,
 }
@@ -289,6 +289,12 @@ impl Group {
     /// Returns true if a directory owns it, and false if it was created here.
     pub fn is_pushed(&self) -> bool {
         self.directory.is_some() && !self.is_local
+    }
+
+    /// Returns true if its row lists its members, which makes it a configuration object. That holds for every group that
+    /// was created here, except in the state of a revision that did not record its members (`migrate::revisions`).
+    pub fn has_list(&self) -> bool {
+        self.directory.is_none() || (self.is_local && self.is_kept)
     }
 
     /// Values that count in the attribute `groups` only where it takes access away.

@@ -45,16 +45,16 @@ pub struct Policy {
     /// Expected verdicts.
     #[prost(message, repeated, tag = "9")]
     pub tests: Vec<Expected>,
-    /// End date; 0 for none. Since version 4.
+    /// End date; 0 for none.
     #[prost(uint64, tag = "40")]
     pub expires_ms: u64,
     /// The log has recorded that the end date has passed.
     #[prost(bool, tag = "41")]
     pub expired: bool,
-    /// If a lead wrote it: the segment group outside which it never applies. Since version 4.
+    /// If a lead wrote it: the segment group outside which it never applies.
     #[prost(message, optional, tag = "30")]
     pub scope: Option<Id>,
-    /// Former names of the users in its tests, which files and earlier revisions may still have. Since version 5.
+    /// Former names of the users in its tests, which files and earlier revisions may still have.
     #[prost(message, repeated, tag = "31")]
     pub renamed_users: Vec<Reference>,
 }
@@ -103,16 +103,16 @@ pub struct Reference {
     /// Name of the object when it was deleted; empty if that is the name as written.
     #[prost(string, tag = "5")]
     pub last_name: String,
-    /// It names a user or group, and can take access away. Since version 4.
+    /// It names a user or group, and can take access away.
     #[prost(bool, tag = "6")]
     pub denies: bool,
     /// The other users or groups that have had the name since it was written. They lose access too, but gain none.
     #[prost(message, repeated, tag = "7")]
     pub namesakes: Vec<Id>,
-    /// Earlier names of the object, which files may still have; the oldest first. Since version 5.
+    /// Earlier names of the object, which files may still have; the oldest first.
     #[prost(string, repeated, tag = "8")]
     pub former_names: Vec<String>,
-    /// In a list of users: the end date of the membership; 0 for none. Since version 4.
+    /// In a list of users: the end date of the membership; 0 for none.
     #[prost(uint64, tag = "40")]
     pub expires_ms: u64,
 }

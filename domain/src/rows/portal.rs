@@ -4,8 +4,8 @@ use super::{Row, Segment, Transport, by_id};
 use crate::id::Id;
 use crate::name::{Host, Pattern};
 use crate::segment::{Endpoint, parse_network};
+use crate::spec;
 use crate::state::{IndexKey, Shared, State, Table};
-use crate::{Feature, spec};
 
 /// Portals that present the same applications.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -168,8 +168,7 @@ impl State {
             let was_restored_empty = portals.is_empty() && group.id().epoch != self.position().epoch;
             !group.spec.hostname.is_empty() || was_restored_empty || portals.iter().any(|portal| portal.revoked)
         };
-        self.supports(Feature::BuiltInPortal)
-            && !self.find::<PortalGroup>(IndexKey::name(PortalGroup::BUILT_IN)).is_some_and(is_closed)
+        !self.find::<PortalGroup>(IndexKey::name(PortalGroup::BUILT_IN)).is_some_and(is_closed)
     }
 
     /// The portals of a group that are not revoked.

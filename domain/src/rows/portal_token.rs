@@ -38,7 +38,7 @@ pub struct PortalToken {
     /// The administrator who made it; none if its user did.
     #[prost(message, optional, tag = "10")]
     pub maker: Option<Maker>,
-    /// The row is only kept so that further use of the token can be recorded. Since version 4.
+    /// The row is only kept so that further use of the token can be recorded.
     #[prost(bool, tag = "11")]
     pub revoked: bool,
 }

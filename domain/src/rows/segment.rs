@@ -90,13 +90,13 @@ pub struct Segment {
     /// Destinations on the internet, for the action `egress`. Without connector groups, traffic leaves from the gateway.
     #[prost(bool, tag = "13")]
     pub internet: bool,
-    /// It matches only requests through the exit of its one connector group. Since version 5.
+    /// It matches only requests through the exit of its one connector group.
     #[prost(bool, tag = "41")]
     pub exit: bool,
-    /// Allowed sessions are recorded without their destination. Since version 5.
+    /// Allowed sessions are recorded without their destination.
     #[prost(bool, tag = "42")]
     pub hide_destinations: bool,
-    /// `ServerKind`. Since version 5.
+    /// `ServerKind`.
     #[prost(enumeration = "spec::ServerKind", tag = "43")]
     pub credential: i32,
     /// See [`Segment::hold_ms`].
@@ -108,34 +108,34 @@ pub struct Segment {
     /// Names of the regions whose brokers and connectors come first.
     #[prost(string, repeated, tag = "16")]
     pub preferred_regions: Vec<String>,
-    /// Its owners get mail about gains and losses of access. Since version 5.
+    /// Its owners get mail about gains and losses of access.
     #[prost(bool, tag = "40")]
     pub notify_owners: bool,
-    /// Earlier names, the latest first. Since version 4.
+    /// Earlier names, the latest first.
     #[prost(string, repeated, tag = "20")]
     pub former_names: Vec<String>,
-    /// It still matches its hosts, and denies every connection. Since version 4.
+    /// It still matches its hosts, and denies every connection.
     #[prost(bool, tag = "21")]
     pub disabled: bool,
     /// Name of the join rule that publishes it; empty if an administrator wrote it.
     #[prost(string, tag = "17")]
     pub published_by: String,
-    /// If it is or was delegated: the networks that its names must resolve to. Since version 4.
+    /// If it is or was delegated: the networks that its names must resolve to.
     #[prost(string, repeated, tag = "30")]
     pub confined_to: Vec<String>,
     /// Only a lead has disabled it, so a lead may enable it.
     #[prost(bool, tag = "31")]
     pub disabled_by_lead: bool,
-    /// Since version 5.
+    /// How connectors check the health of its servers.
     #[prost(message, optional, boxed, tag = "32")]
     pub check: Option<Box<spec::Check>>,
-    /// Connectors spread users over the addresses of a name. Since version 5.
+    /// Connectors spread users over the addresses of a name.
     #[prost(bool, tag = "33")]
     pub balance: bool,
-    /// Empty, or one for each of `connector_groups`. Since version 5.
+    /// Empty, or one for each of `connector_groups`.
     #[prost(uint32, repeated, tag = "34")]
     pub weights: Vec<u32>,
-    /// How long it stays reachable without a quorum; 0 if it does not. Since version 5.
+    /// How long it stays reachable without a quorum; 0 if it does not.
     #[prost(uint64, tag = "35")]
     pub offline_ms: u64,
 }
@@ -264,7 +264,7 @@ pub struct SegmentGroup {
     /// Unique name.
     #[prost(string, tag = "2")]
     pub name: String,
-    /// Earlier names, the latest first. Since version 4.
+    /// Earlier names, the latest first.
     #[prost(string, repeated, tag = "20")]
     pub former_names: Vec<String>,
 }

@@ -9,7 +9,7 @@ use crate::{Envelope, Event, Id};
 /// In the index, the kind under which disabled objects are listed: with an empty name, and with each former one.
 pub(crate) const DISABLED: &str = "Disabled";
 
-/// How a change renamed, disabled or enabled an object. Since version 4.
+/// How a change renamed, disabled or enabled an object.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Transition {
     /// The name afterwards.

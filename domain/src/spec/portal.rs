@@ -130,18 +130,6 @@ pub struct WebApplication {
     pub keep_alive: bool,
 }
 
-impl WebApplication {
-    /// Returns true if it has a field that version 2 of the rules does not know.
-    pub fn needs_version_3(&self) -> bool {
-        let has_programs = self.token_life_s != 0 || !self.open_paths.is_empty();
-        has_programs
-            || self.http2
-            || self.keep_alive
-            || self.identity_headers.is_some()
-            || !self.certificate_sha256.is_empty()
-    }
-}
-
 /// Names of the headers in which an application expects its user.
 #[derive(Clone, PartialEq, Serialize, Deserialize, ToSchema, prost::Message)]
 #[serde(deny_unknown_fields)]

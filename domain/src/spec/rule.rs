@@ -72,7 +72,7 @@ pub struct Rule {
     #[prost(string, repeated, tag = "40")]
     pub directories: Vec<String>,
     /// Accounts on applications with `credential`: login names, database roles, or groups for Kubernetes. `allow` also allows
-    /// connecting; `deny` denies only these accounts. Needs cluster version 5.
+    /// connecting; `deny` denies only these accounts.
     #[serde(default, deserialize_with = "some", skip_serializing_if = "is_default")]
     #[prost(string, repeated, tag = "41")]
     pub accounts: Vec<String>,

@@ -604,11 +604,6 @@ impl State {
         self.standing.version
     }
 
-    /// Returns true if the cluster version in force has the feature.
-    pub fn supports(&self, feature: crate::Feature) -> bool {
-        self.version() >= feature.version()
-    }
-
     /// The cluster's own row; none if it is not initialised.
     pub fn cluster(&self) -> Option<rows::Cluster> {
         self.row(&[])

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use super::{IndexKey, Place, Shared, State, Table};
-use crate::Feature;
 use crate::id::Id;
 use crate::rows::{
     Broker, BrokerStanding, Connector, Device, Directory, DirectoryStanding, Group, GroupHead, Members, Policy, User,
@@ -38,9 +37,7 @@ impl State {
     pub fn group_id_named(&self, name: &str) -> Result<Id, Unnamed> {
         self.in_directories(Table::Group, name).or_else(|error| {
             // `local/NAME` is any group that was created here.
-            self.find_id(Table::Group, &IndexKey::name(self.without_local_prefix(name)))
-                .filter(|_| self.supports(Feature::LocalGroups))
-                .ok_or(error)
+            self.find_id(Table::Group, &IndexKey::name(self.without_local_prefix(name))).ok_or(error)
         })
     }
 

@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::secret;
-use crate::Feature;
 use crate::command::{Disabled, PutBroker, Rejected, RejectedCode, Release, Subject};
 use crate::decide::machines::readmission;
 use crate::decide::people::{access, account, bar};
@@ -95,7 +94,7 @@ pub(crate) fn begin_epoch(draft: &mut Draft, begin: &BeginEpoch) -> Result<(), R
     account::void_grants(draft);
     let earlier = secret::node_with(draft.state, &begin.sealing_key);
     forget_brokers(draft);
-    if begin.holds && draft.state.supports(Feature::LostIds) {
+    if begin.holds {
         draft.put_quiet(&LostIds {
             start: Id::new(after.epoch, after.seq + 1),
             end: Id::new(epoch, 0),
@@ -237,14 +236,10 @@ fn apply_beyond(draft: &mut Draft, beyond: &Beyond) {
             }
         }
     }
-    if has_changed_list && draft.state.supports(Feature::OneGroupKind) {
+    if has_changed_list {
         crate::decide::policy::revision::next(draft, "members who left after the backup");
     }
-    if draft.state.supports(Feature::EndDates) {
-        crate::decide::people::end_date::restore(draft, &beyond.end_dates);
-    } else {
-        crate::decide::people::end_date::disable_dated(draft, &beyond.end_dates);
-    }
+    crate::decide::people::end_date::restore(draft, &beyond.end_dates);
     crate::decide::machines::phone::restore(draft, &beyond.phones);
     crate::decide::policy::disabling::repeat(draft, &beyond.disabled_objects);
     for certificate in &beyond.certificates {

@@ -1,6 +1,5 @@
 //! Deletes rows that are no longer needed: otherwise the state would grow for as long as a cluster lives.
 
-use crate::Feature;
 use crate::command::{Rejected, RowKey};
 use crate::decide::Draft;
 use crate::limits::{ADDRESS_MS, REQUEST_MS, SEGMENT_HOLD_S_MAX};
@@ -54,11 +53,8 @@ impl Ends for Login {
 }
 
 impl Ends for PortalToken {
-    fn is_over(&self, state: &State, now_ms: u64) -> bool {
-        match state.supports(Feature::EndedPortalTokens) {
-            true => self.expires_ms.max(self.created_ms).saturating_add(ENDED_MS) <= now_ms,
-            false => self.has_ended(state, now_ms),
-        }
+    fn is_over(&self, _: &State, now_ms: u64) -> bool {
+        self.expires_ms.max(self.created_ms).saturating_add(ENDED_MS) <= now_ms
     }
 }
 
@@ -82,7 +78,7 @@ impl Ends for RecentLogout {
 
 impl Ends for DeviceFacts {
     fn is_over(&self, state: &State, _: u64) -> bool {
-        // The serial number of a stolen device is needed after its revocation. Sightings exist only from version 4.
+        // The serial number of a stolen device is needed after its revocation.
         let is_shown = || self.source == CLIENT && state.by_id::<Sighting>(self.device).is_some();
         state.by_id::<Device>(self.device).is_none_or(|device| device.revoked && !is_shown())
     }

@@ -18,16 +18,14 @@ pub(super) mod rewind;
 pub(super) mod secret;
 pub(super) mod server_key;
 pub(super) mod theft;
-pub(super) mod upgrade;
 pub(super) mod web_certificate;
 
 use std::collections::BTreeMap;
 
 use super::people::{leaver, lifetime};
 use super::{
-    Draft, VERSION, VERSION_FIRST, check_name, check_secret, check_sha256, forbidden, forget_all, invalid, not_found,
+    Draft, VERSION, VERSION_MIN, check_name, check_secret, check_sha256, forbidden, forget_all, invalid, not_found,
 };
-use crate::Feature;
 use crate::command::{
     ActorKind, DrainBroker, InitCluster, PutBroker, PutSettings, Rejected, RejectedCode, SetAutopilot, SetLimit,
 };
@@ -46,13 +44,16 @@ pub(super) fn init(draft: &mut Draft, init: &InitCluster) -> Result<(), Rejected
     if draft.actor.kind != ActorKind::Bootstrap {
         return Err(forbidden());
     }
+    if init.version > VERSION {
+        return Err(invalid(format!("the version must be at most {VERSION}")));
+    }
     check_lease(init.lease_ms)?;
     check_sha256(&init.owner_sha256)?;
     draft.emit(Event::ClusterPut(Cluster {
         cluster_id: init.cluster_id.clone(),
         trust_domain: init.trust_domain.clone(),
         anchors: init.anchors.clone(),
-        version: init.version.max(VERSION_FIRST),
+        version: init.version.max(VERSION_MIN),
         lease_ms: init.lease_ms,
         hold_ms: init.hold_ms,
         policy_revision: 1,
@@ -101,24 +102,15 @@ pub(super) fn recover_owner(draft: &mut Draft, secret_sha256: &[u8]) -> Result<(
 }
 
 pub(super) fn raise_min_version(draft: &mut Draft, version: u32) -> Result<(), Rejected> {
-    // Root on a voter needs version 4 to recover an owner. No older build decides a command that asks for it.
-    let is_rescue = version == 4 && draft.actor.kind == ActorKind::Broker;
-    if is_rescue {
-        draft.need_broker_role(BrokerRole::Voter)?;
-    } else {
-        draft.need(Permission::Own)?;
-        super::machines::update::check_no_broker_updating(draft.state)?;
-    }
+    draft.need(Permission::Own)?;
+    super::machines::update::check_no_broker_updating(draft.state)?;
     let cluster = draft.state.cluster().unwrap_or_default();
-    // A build never decides a version newer than it supports: it stops before that, because the others may support it.
     if version < cluster.version || version > VERSION {
         return Err(invalid(format!("the version must be between {} and {VERSION}", cluster.version)));
     }
     if version != cluster.version {
-        upgrade::raise(draft, cluster, version);
-        if draft.state.supports(Feature::Leavers) && !is_rescue {
-            leaver::check_has_owner(draft.state)?;
-        }
+        crate::migrate::raise(draft, cluster, version);
+        leaver::check_has_owner(draft.state)?;
     }
     Ok(())
 }
@@ -262,7 +254,7 @@ pub(super) fn set_limit(draft: &mut Draft, set: &SetLimit) -> Result<(), Rejecte
     if cluster.limit(limit) != value {
         cluster.limits.insert(limit as u32, value);
         draft.emit(Event::ClusterPut(cluster));
-        if limit == Limit::KeyLifeMs && draft.state.supports(Feature::ShortenedLifetimes) {
+        if limit == Limit::KeyLifeMs {
             lifetime::shorten_keys(draft);
         }
     }

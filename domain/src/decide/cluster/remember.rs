@@ -11,8 +11,6 @@ use crate::state::{RowChange, State, Table};
 
 /// How long the outcome of an `Idempotency-Key` is kept, in milliseconds.
 const IDEMPOTENCY_MS: u64 = 24 * 3_600_000;
-/// First rules version that stores whether a command changed anything.
-const UNCHANGED_SINCE: u32 = 2;
 
 /// The outcomes of proposing clients' requests while an entry is applied. Most commands of an entry come from a few
 /// clients, whose rows are read once, and written once at the end.
@@ -80,7 +78,7 @@ impl Memory {
         let Some(dedupe) = &command.dedupe else { return };
         let now_ms = draft.now_ms();
         let Some(recalled) = self.client(draft.state, dedupe.client) else { return };
-        let kept = kept(dedupe.seq, outcome, draft.state.version());
+        let kept = kept(dedupe.seq, outcome);
         let client = &mut recalled.client;
         client.acked_below = client
             .acked_below
@@ -126,15 +124,11 @@ pub(crate) fn forget_all(draft: &mut Draft, client: Id) {
     }
 }
 
-fn kept(seq: u64, outcome: &Outcome, version: u32) -> KeptOutcome {
+fn kept(seq: u64, outcome: &Outcome) -> KeptOutcome {
     match outcome {
-        Outcome::Done { position, ids, unchanged } => KeptOutcome {
-            seq,
-            code: 0,
-            ids: ids.clone(),
-            position: Some(*position),
-            unchanged: *unchanged && version >= UNCHANGED_SINCE,
-        },
+        Outcome::Done { position, ids, unchanged } => {
+            KeptOutcome { seq, code: 0, ids: ids.clone(), position: Some(*position), unchanged: *unchanged }
+        }
         Outcome::Refused(rejected) => KeptOutcome { seq, code: rejected.code as i32, ..KeptOutcome::default() },
     }
 }

@@ -11,8 +11,6 @@ use crate::permission::Permission;
 use crate::rows::{Broker, KeyShare, Secret, SecretKey, SecretScope};
 use crate::state::{IndexKey, State, Table};
 
-/// First rules version that supports secrets.
-const SECRETS_SINCE: u32 = 2;
 /// Bytes of an X25519 public key.
 const SEALING_KEY_BYTES: usize = 32;
 
@@ -189,9 +187,6 @@ pub(crate) fn node_with(state: &State, sealing_key: &[u8]) -> Option<u64> {
 /// The only broker of a new epoch keeps what was sealed for `earlier`, whose sealing key it has; all other shares are
 /// dropped.
 pub(crate) fn inherit(draft: &mut Draft, node: u64, sealing_key: &[u8], earlier: Option<u64>) {
-    if !draft.state.has_secrets() {
-        return;
-    }
     if let Some(broker) = draft.state.row::<Broker>(&node.to_be_bytes()).filter(|_| earlier.is_some()) {
         draft.emit(Event::BrokerPut(Broker { sealing_key: sealing_key.to_vec(), ..broker }));
     }
@@ -217,11 +212,6 @@ pub(crate) fn check_not_last(draft: &Draft, node: u64) -> Result<(), Rejected> {
 }
 
 impl State {
-    /// Returns true if the rules version in force supports secrets.
-    pub fn has_secrets(&self) -> bool {
-        self.version() >= SECRETS_SINCE
-    }
-
     /// A cluster key.
     pub fn secret_key(&self, scope: i32, number: u32) -> Option<SecretKey> {
         self.row(&SecretKey::key_of(scope, number))

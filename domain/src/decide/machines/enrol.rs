@@ -1,7 +1,6 @@
 //! Enrolment: secrets with a limited number of uses, the identities they enrol, and their certificates.
 
 use super::{retire, site};
-use crate::Feature;
 use crate::command::{ActorKind, CertificateIssued, CreateEnrolKey, Enrol, Rejected, RejectedCode, Subject};
 use crate::credential::CredentialKind;
 use crate::decide::people::{login, maker};
@@ -67,12 +66,9 @@ pub(crate) fn create_key(draft: &mut Draft, create: &CreateEnrolKey) -> Result<(
                 // Policies refer to the revoked workload: a `forbid` for this name would not apply to a new one.
                 Some(workload) if workload.revoked => {
                     let name = workload.name;
-                    let message = match draft.state.version() {
-                        ..=2 => format!("the workload `{name}` was permanently revoked: use another name"),
-                        _ => format!(
-                            "the workload `{name}` was revoked: use another name, or run `selvedge workload delete {name}` first"
-                        ),
-                    };
+                    let message = format!(
+                        "the workload `{name}` was revoked: use another name, or run `selvedge workload delete {name}` first"
+                    );
                     return Err(Rejected::new(RejectedCode::Conflict, message));
                 }
                 Some(workload) => Some(workload.id()),
@@ -116,9 +112,6 @@ fn is_for_built_in_portal(draft: &Draft, create: &CreateEnrolKey) -> bool {
 
 /// A one-time code acts as its user: an enroller makes only small ones, and nobody one for a user who outranks them.
 fn check_code(draft: &Draft, create: &CreateEnrolKey, user: &User) -> Result<(), Rejected> {
-    if !draft.is_cautious() {
-        return Ok(());
-    }
     for role in draft.state.roles_of(user) {
         draft.need_role(role, || format!("creating a one-time code for the administrator `{}`", user.user_name))?;
     }
@@ -133,7 +126,7 @@ fn check_code(draft: &Draft, create: &CreateEnrolKey, user: &User) -> Result<(),
 pub(crate) fn revoke_key(draft: &mut Draft, id: Id) -> Result<(), Rejected> {
     draft.need(Permission::Enrol)?;
     let mut key = draft.state.by_id::<EnrolKey>(id).ok_or_else(|| not_found("join token or one-time code", id))?;
-    if draft.is_cautious() && key.kind() == EnrolKind::Broker {
+    if key.kind() == EnrolKind::Broker {
         draft.need_role(AdminRole::Owner, || "revoking a broker's join token".to_owned())?;
     }
     key.revoked = true;
@@ -181,7 +174,6 @@ pub(crate) fn enrol(draft: &mut Draft, enrol: &Enrol) -> Result<(), Rejected> {
     }
     // A broker can do as much as an owner's token.
     if key.kind() == EnrolKind::Broker
-        && draft.state.supports(Feature::Leavers)
         && draft.state.departed_maker(CredentialKind::AdminToken, key.maker.clone()).is_some()
     {
         return Err(Rejected::new(
@@ -196,7 +188,7 @@ pub(crate) fn enrol(draft: &mut Draft, enrol: &Enrol) -> Result<(), Rejected> {
         ));
     }
     let name = if enrol.name.is_empty() { "unnamed" } else { &enrol.name };
-    if key.kind() == EnrolKind::Device { check_device_name(draft, name) } else { check_name(name) }?;
+    if key.kind() == EnrolKind::Device { check_device_name(name) } else { check_name(name) }?;
     key.uses += 1;
     draft.emit(Event::EnrolKeyPut(key.clone()));
     let made = make(draft, &key, name, enrol)?;
@@ -355,7 +347,7 @@ fn mark_renewed(draft: &mut Draft, issued: &CertificateIssued) -> Result<(), Rej
 
 pub(crate) fn put_certificate(draft: &mut Draft, issued: CertificateIssued, generation: u64) {
     let CertificateIssued { serial, subject, key_sha256, not_after_ms, authority, knows, .. } = issued;
-    let issued_ms = if draft.state.supports(Feature::CertificateHistory) { draft.now_ms() } else { 0 };
+    let issued_ms = draft.now_ms();
     draft.emit(Event::CertificatePut(Certificate {
         serial,
         subject,

@@ -15,8 +15,8 @@ use crate::limits::{JOIN_LIFE_S_MAX, JOIN_LIFE_S_MIN, JOIN_RULE_BYTES_MAX};
 use crate::name::{Host, is_in_zone};
 use crate::permission::Permission;
 use crate::rows::{EnrolKind, JoinRule, SegmentGroup};
+use crate::spec;
 use crate::state::{IndexKey, State, Table};
-use crate::{Feature, spec};
 
 pub(crate) fn put(draft: &mut Draft, written: &spec::JoinRule) -> Result<(), Rejected> {
     draft.need(Permission::Enrol)?;
@@ -49,9 +49,7 @@ pub(crate) fn put(draft: &mut Draft, written: &spec::JoinRule) -> Result<(), Rej
                 }
             }
             publish::follow(draft, &old, Some(&rule));
-            if draft.state.supports(Feature::ShortenedLifetimes) {
-                crate::decide::people::lifetime::shorten_joined(draft, &rule);
-            }
+            crate::decide::people::lifetime::shorten_joined(draft, &rule);
         }
     }
     draft.ids.push(id);

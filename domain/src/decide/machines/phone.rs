@@ -195,7 +195,7 @@ fn insert(
 ) -> Result<Id, Rejected> {
     let state = &*draft.state;
     let access = state.phone_access(new.group).filter(|it| it.admits(state, user)).ok_or_else(|| not_admitted(user))?;
-    check_device_name(draft, &new.name)?;
+    check_device_name(&new.name)?;
     check_key(&new.public_key)?;
     if new.networks.len() > NETWORKS_MAX || new.networks.iter().any(|text| parse_network(text).is_none()) {
         return Err(invalid(format!("a phone can have at most {NETWORKS_MAX} networks, each in CIDR form")));

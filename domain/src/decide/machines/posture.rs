@@ -52,7 +52,7 @@ pub(crate) fn report(draft: &mut Draft, report: &DeviceFacts) -> Result<(), Reje
     let after: Vec<_> = before.iter().filter(|old| old.source != row.source).chain([&row]).cloned().collect();
     let standing = |reports: &[DeviceFacts]| {
         let posture = draft.state.posture_by(reports, now_ms);
-        (posture.profiles, posture.attested, draft.is_cautious().then_some(posture.unknown))
+        (posture.profiles, posture.attested, posture.unknown)
     };
     if is_same && standing(&before) == standing(&after) {
         // It only confirms what is known.
@@ -66,7 +66,7 @@ pub(crate) fn report(draft: &mut Draft, report: &DeviceFacts) -> Result<(), Reje
 /// Checks that a reporter may speak for a source. A source belongs to the tokens that were made for it, or else to the
 /// first that uses it, for as long as they are valid.
 fn take_source(draft: &mut Draft, source: &String) -> Result<(), Rejected> {
-    if !draft.is_cautious() || draft.need(Permission::Manage).is_ok() {
+    if draft.need(Permission::Manage).is_ok() {
         return Ok(());
     }
     let refused = |message: String| Err(Rejected::new(RejectedCode::Forbidden, message));

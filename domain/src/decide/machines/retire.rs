@@ -1,6 +1,5 @@
 //! Removes a machine or device at its own request, and passes an agent's enforcement to its replacement.
 
-use crate::Feature;
 use crate::command::{Rejected, RejectedCode, Retire, Subject};
 use crate::decide::people::{access, login};
 use crate::decide::{Draft, forbidden, invalid};
@@ -50,10 +49,9 @@ pub(crate) fn inherit_enforcement(draft: &mut Draft, new: &Agent) {
     }
 }
 
-/// An agent's own confirmed mode `enforce`, which outlasts its revocation from cluster version 4.
+/// An agent's own confirmed mode `enforce`, which outlasts its revocation.
 pub(crate) fn lasting_enforcement(state: &State, agent: Id) -> Option<Enforcement> {
-    let own = state.by_id::<Enforcement>(agent).filter(|_| state.supports(Feature::LastingEnforcement));
-    own.filter(|row| row.mode() == Mode::Enforce && row.until_ms == 0)
+    state.by_id::<Enforcement>(agent).filter(|row| row.mode() == Mode::Enforce && row.until_ms == 0)
 }
 
 /// Passes an agent's own mode `enforce` to the agent that replaces it: only an administrator ends enforcement.

@@ -99,13 +99,7 @@ fn networks(draft: &Draft, texts: &[String]) -> Result<Vec<String>, String> {
     if texts.len() > count_max {
         return Err(format!("at most {count_max} addresses and networks"));
     }
-    let carried = |text: &String| match network(text)? {
-        IpNet::V6(_) if draft.state.version() < 3 => {
-            Err(format!("`{text}` is not IPv4, which requires cluster version 3: finalise the upgrade first"))
-        }
-        network => Ok(network.to_string()),
-    };
-    texts.iter().map(carried).collect()
+    texts.iter().map(|text| Ok(network(text)?.to_string())).collect()
 }
 
 pub(crate) fn network(text: &str) -> Result<IpNet, String> {

@@ -17,10 +17,8 @@ pub(crate) fn create_token(draft: &mut Draft, create: &CreateToken) -> Result<()
     draft.need(Permission::Own)?;
     check_name(name)?;
     #[cfg(feature = "next")]
-    let name = &if draft.state.version() >= 6 { name.to_ascii_lowercase() } else { name.to_owned() };
+    let name = &if draft.state.version() >= 7 { name.to_ascii_lowercase() } else { name.to_owned() };
     let role = AdminRole::try_from(*role).ok().filter(|role| AdminRole::ALL.contains(role));
-    // Brokers of version 1 do not know the later ones.
-    let role = role.filter(|role| draft.state.version() >= 2 || (*role as i32) <= AdminRole::Owner as i32);
     let role = role.ok_or_else(|| invalid("unknown role"))?;
     if draft.state.find::<Token>(IndexKey::name(name)).is_some() {
         return Err(Rejected::new(RejectedCode::Conflict, format!("token `{name}` already exists")));
@@ -97,7 +95,7 @@ pub(crate) fn put_directory(draft: &mut Draft, put: &PutDirectory) -> Result<(),
         token_sha256: token_sha256.clone(),
         github: old.as_ref().and_then(|directory| directory.github.clone()),
         generation,
-        former_token_sha256: old.as_ref().map_or_else(Vec::new, |old| maker::former_token(draft.state, old)),
+        former_token_sha256: old.as_ref().map_or_else(Vec::new, |old| maker::former_token(old)),
         sync: old.as_ref().and_then(|directory| directory.sync.clone()),
         is_local: old.as_ref().is_some_and(|directory| directory.is_local),
         login: old.and_then(|directory| directory.login),

@@ -5,7 +5,6 @@
 //! **Invariant:** only local users have passwords: others would enter the password of their directory.
 
 use super::{leaver, login, maker};
-use crate::Feature;
 use crate::command::{AcceptInvitation, AccountUse, LocalUser, Rejected, RejectedCode, SealedField, UseAccount};
 use crate::credential::CredentialKind;
 use crate::decide::cluster::secret;
@@ -123,8 +122,7 @@ impl State {
             return Err(void("this invitation was sent by mail, and its user has since become an administrator"));
         }
         let needed = if account.is_owner { Permission::Own } else { Permission::Manage };
-        let is_by_leaver = self.supports(Feature::Leavers)
-            && leaver::has_role(self, user.id())
+        let is_by_leaver = leaver::has_role(self, user.id())
             && self.departed_maker(CredentialKind::Invitation, invitation.maker.clone()).is_some();
         if is_by_leaver || !invitation.maker.is_some_and(|maker| maker::still_may(self, &maker, needed)) {
             return Err(void(
@@ -135,7 +133,7 @@ impl State {
         if !user.is_enabled() {
             return Err(void("this invitation is for a user who is disabled"));
         }
-        if self.supports(Feature::InvitationGenerations) && invitation.generation != user.generation {
+        if invitation.generation != user.generation {
             return Err(void(
                 "this invitation is no longer valid, because the user was disabled after it was created: ask for \
                  a new one",

@@ -16,10 +16,9 @@ pub(crate) fn disable(draft: &mut Draft, disable: &Disable) -> Result<(), Reject
     draft.need(Permission::Disable)?;
     let subject = disable.subject.ok_or_else(|| invalid("the subject is missing"))?;
     match subject {
-        Disabled::User(id) if draft.is_cautious() && disable.disabled => disable_user(draft, id),
-        Disabled::User(id) if draft.is_cautious() => enable_user(draft, id),
-        _ if set(draft, subject, disable.disabled) => Ok(()),
-        Disabled::User(id) => Err(not_found("user", id)),
+        Disabled::User(id) if disable.disabled => disable_user(draft, id),
+        Disabled::User(id) => enable_user(draft, id),
+        Disabled::Device(_) if set(draft, subject, disable.disabled) => Ok(()),
         Disabled::Device(id) => Err(not_found("device", id)),
     }
 }
@@ -79,7 +78,7 @@ fn enable_user(draft: &mut Draft, id: Id) -> Result<(), Rejected> {
         }
     }
     if let Some(user) = user {
-        // Under earlier rules, approvals outlasted the disabling.
+        // A user who was disabled before version 3 may still have approvals.
         approval::end_all(draft, id, "the user was disabled");
         draft.emit(Event::UserPut(User { disabled: false, disabled_by: 0, ..user }));
     }
@@ -99,7 +98,7 @@ pub(crate) fn keep(draft: &mut Draft, user: &User, id: Id) {
     // An administrator who deletes a user could also remove the date.
     let expires_ms = if draft.actor.kind == ActorKind::Directory { user.expires_ms } else { 0 };
     let is_only_date = !user.disabled;
-    if (is_only_date && expires_ms == 0) || !draft.is_cautious() {
+    if is_only_date && expires_ms == 0 {
         return;
     }
     let is_same = |bar: &Bar| {
@@ -122,8 +121,7 @@ pub(crate) fn keep(draft: &mut Draft, user: &User, id: Id) {
 
 /// After a restore: keeps out a user whom the state lacks, and anybody in it who has their name or `externalId`.
 pub(crate) fn restore(draft: &mut Draft, bar: &Bar) {
-    let has_dates = draft.state.supports(crate::Feature::EndDates);
-    let bar = Bar { id: Some(draft.next_id()), is_only_date: bar.is_only_date && has_dates, ..bar.clone() };
+    let bar = Bar { id: Some(draft.next_id()), ..bar.clone() };
     draft.put_quiet(&bar);
     // The ID is that of the next event, so there must be one.
     if let Some(directory) = draft.state.by_id::<Directory>(bar.directory) {

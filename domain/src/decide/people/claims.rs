@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::Feature;
 use crate::decide::Draft;
 use crate::event::Event;
 use crate::id::Id;
@@ -57,9 +56,7 @@ fn forget(draft: &mut Draft, logins: Vec<Login>, names: &[String]) {
         login.claims.retain(|claim, _| !names.iter().any(|name| name.eq_ignore_ascii_case(claim)));
         if login.claims.len() < count {
             // The provider is the source of groups again, and its current answer is unknown.
-            login.unasked.extend(
-                names.iter().filter(|name| *name == GROUPS && draft.state.supports(Feature::GroupClaims)).cloned(),
-            );
+            login.unasked.extend(names.iter().filter(|name| *name == GROUPS).cloned());
             draft.emit(Event::LoginPut(login));
         }
     }

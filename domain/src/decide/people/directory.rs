@@ -47,7 +47,7 @@ pub(crate) fn put(draft: &mut Draft, settings: &spec::Directory) -> Result<(), R
         sign_out::provider_removed(draft, id, &[CredentialKind::PortalToken])?;
     }
     let before = before.unwrap_or_default();
-    if draft.is_cautious() && before.claims != settings.claims {
+    if before.claims != settings.claims {
         claims::settings_changed(draft, id, &before.claims, &settings.claims);
     }
     if before.codes != settings.codes && settings.codes() == spec::Codes::Enrol {
@@ -103,7 +103,7 @@ pub(crate) fn need_owner_if_it_has_roles(
         leaver::need_maker(draft, "change a directory that has team leads")?;
     }
     let has_role = |group: Group| group.role() != AdminRole::Unspecified;
-    if draft.is_cautious() && draft.state.rows_of::<Group>(directory, 0).any(has_role) {
+    if draft.state.rows_of::<Group>(directory, 0).any(has_role) {
         need_owner("whose groups have roles")?;
     }
     if draft.state.by_id::<Directory>(directory).is_some_and(|row| row.is_local) {

@@ -74,22 +74,6 @@ pub(crate) fn of_members(group: &spec::Group) -> Result<BTreeMap<&str, u64>, Rej
     Ok(dates)
 }
 
-/// Gives the members of a local group these dates.
-pub(crate) fn put_local(draft: &mut Draft, id: Id, dates: &BTreeMap<Id, u64>) -> Result<(), Rejected> {
-    let group = draft.state.by_id::<Group>(id).ok_or_else(|| not_found("group", id))?;
-    let before = draft.state.position();
-    for (&user, &expires_ms) in dates {
-        let user = draft.state.by_id::<User>(user).ok_or_else(|| not_found("user", user))?;
-        put_membership(draft, user, &group, expires_ms);
-    }
-    let is_written =
-        |draft: &Draft| draft.since_revision().any(|(row, _)| row.table == Table::Group as u8 && row.key == id.key());
-    if draft.state.position() != before && !is_written(draft) {
-        draft.emit(Event::GroupPut(Group { version: group.version + 1, modified_ms: draft.now_ms(), ..group }));
-    }
-    Ok(())
-}
-
 /// Stores the date of a membership in the user's row.
 pub(crate) fn put_membership(draft: &mut Draft, mut user: User, group: &Group, expires_ms: u64) {
     if user.member_until_ms(group.number) == expires_ms {
@@ -109,13 +93,6 @@ pub(crate) fn forget_members(draft: &mut Draft, group: &Group, users: &[Id]) {
         if let Some(user) = draft.state.by_id::<User>(*id) {
             put_membership(draft, user, group, 0);
         }
-    }
-}
-
-/// After restoring a state that cannot store end dates: disables the users who have one, since nothing would end their access.
-pub(crate) fn disable_dated(draft: &mut Draft, dates: &[Saved]) {
-    for saved in dates.iter().filter(|it| it.group.is_none() && it.expires_ms != 0) {
-        bar::set(draft, crate::command::Disabled::User(saved.id), true);
     }
 }
 
@@ -170,18 +147,18 @@ pub(crate) fn restore(draft: &mut Draft, dates: &[Saved]) {
 /// After cluster time was taken back: end dates are calendar dates, so what has expired too early returns. Credentials stay void.
 pub(crate) fn rewind(draft: &mut Draft, from_ms: u64) {
     let early = draft.now_ms() + 1..=from_ms;
-    // For each group that was read: whether it is local without a list, and the users that it lists.
-    let mut groups: BTreeMap<Id, (bool, BTreeSet<Option<Id>>)> = BTreeMap::new();
+    // For each group that was read: the users that it lists.
+    let mut groups: BTreeMap<Id, BTreeSet<Option<Id>>> = BTreeMap::new();
     for user in Vec::from_iter(draft.state.rows::<User>().filter(|it| it.expired || !it.membership_ends.is_empty())) {
         if user.expired && early.contains(&user.expires_ms) {
             draft.emit(Event::UserPut(User { expired: false, ..user.clone() }));
         }
         for end in user.membership_ends.iter().filter(|end| early.contains(&end.expires_ms)) {
-            let (is_local, listed) = groups.entry(end.group).or_insert_with(|| {
+            let listed = groups.entry(end.group).or_insert_with(|| {
                 let group = draft.state.by_id::<Group>(end.group).unwrap_or_default();
-                (group.is_local && !draft.state.has_list(&group), group.users.iter().map(|listed| listed.id).collect())
+                group.users.iter().map(|listed| listed.id).collect()
             });
-            if !user.groups.contains(&end.number) && (*is_local || listed.contains(&user.id)) {
+            if !user.groups.contains(&end.number) && listed.contains(&user.id) {
                 draft.emit(MembersChanged::event(draft.state, end.group, vec![user.number], Vec::new()));
             }
         }
@@ -242,9 +219,13 @@ fn set_on_membership(draft: &mut Draft, user: &User, name: &str, set: &SetEndDat
     if member.member_until_ms(group.number) == set.expires_ms {
         return Ok(());
     }
-    match draft.state.has_list(&group) {
-        false => put_local(draft, id, &BTreeMap::from([(set.user, set.expires_ms)]))?,
-        true => put_listed(draft, group, set.user, set.expires_ms),
+    if group.is_pushed() {
+        put_membership(draft, member, &group, set.expires_ms);
+        if !draft.since_revision().any(|(row, _)| row.table == Table::Group as u8 && row.key == id.key()) {
+            draft.emit(Event::GroupPut(Group { version: group.version + 1, modified_ms: draft.now_ms(), ..group }));
+        }
+    } else {
+        put_listed(draft, group, set.user, set.expires_ms);
     }
     revision::next(draft, &format!("changed an end date of `{}`", user.user_name));
     Ok(())

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::claims;
-use crate::Feature;
 use crate::command::{ActorKind, ChangeGroup, GroupFields, Rejected, RejectedCode};
 use crate::decide::policy::reference;
 use crate::decide::{Draft, check_version, invalid, not_found};
@@ -21,7 +20,7 @@ pub(crate) fn create(draft: &mut Draft, fields: &GroupFields) -> Result<(), Reje
 pub(crate) fn create_in(draft: &mut Draft, directory: Id, fields: &GroupFields) -> Result<(), Rejected> {
     check_display_name(draft, directory, &fields.display_name, None)?;
     check_external_id(&fields.external_id)?;
-    let members = users(draft, directory, &fields.members, true)?;
+    let members = users(draft, directory, &fields.members)?;
     let id = draft.next_id();
     let number = draft.state.meta.group_number_next;
     draft.state.meta.group_number_next += 1;
@@ -42,9 +41,7 @@ pub(crate) fn create_in(draft: &mut Draft, directory: Id, fields: &GroupFields) 
         disabled: false,
         is_kept: false,
         former_users: Vec::new(),
-        // Brokers create the groups of GitHub teams.
-        is_local: !matches!(draft.actor.kind, ActorKind::Directory | ActorKind::Broker)
-            && draft.state.supports(Feature::LocalGroups),
+        is_local: false,
     }));
     draft.ids.push(id);
     if !members.is_empty() {
@@ -93,7 +90,7 @@ pub(crate) fn change_in(draft: &mut Draft, directory: Id, change: &ChangeGroup) 
     changed.version += 1;
     changed.modified_ms = draft.now_ms();
     let is_renamed = changed.display_name != group.display_name;
-    if (is_renamed || changed.external_id != group.external_id) && draft.state.supports(Feature::NamesakeDenies) {
+    if is_renamed || changed.external_id != group.external_id {
         changed.denied_names = draft.state.denied_names(&group);
     }
     draft.emit(Event::GroupPut(changed));
@@ -110,8 +107,7 @@ pub(crate) fn change_in(draft: &mut Draft, directory: Id, change: &ChangeGroup) 
 
 /// Updates the policies that deny a group by the name that it has in its source.
 fn extend_denies(draft: &mut Draft, id: Id) {
-    if draft.state.supports(Feature::NamesakeDenies)
-        && let Some(group) = draft.state.by_id::<Group>(id)
+    if let Some(group) = draft.state.by_id::<Group>(id)
         && let Some(name) = group.source_name()
     {
         reference::appeared(draft, "Group", group.directory, name);
@@ -126,8 +122,8 @@ fn members_after(
     group: u32,
     change: &ChangeGroup,
 ) -> Result<(Vec<u32>, Vec<u32>), Rejected> {
-    let add = users(draft, directory, &change.add, true)?;
-    let remove = users(draft, directory, &change.remove, false)?;
+    let add = users(draft, directory, &change.add)?;
+    let remove = users(draft, directory, &change.remove)?;
     let Some(members) = &change.members else {
         let is = |groups: &[u32]| groups.binary_search(&group).is_ok();
         let added = add.iter().filter(|(number, groups)| !is(groups) && !remove.contains_key(number));
@@ -136,8 +132,7 @@ fn members_after(
     };
     let is: BTreeSet<u32> =
         draft.state.rows_under::<Members>(&group.to_be_bytes()).flat_map(|chunk| chunk.users).collect();
-    let mut will: BTreeSet<u32> =
-        users(draft, directory, &members.ids, true)?.into_keys().chain(add.into_keys()).collect();
+    let mut will: BTreeSet<u32> = users(draft, directory, &members.ids)?.into_keys().chain(add.into_keys()).collect();
     will.retain(|number| !remove.contains_key(number));
     Ok((will.difference(&is).copied().collect(), is.difference(&will).copied().collect()))
 }
@@ -149,7 +144,7 @@ pub(crate) fn delete(draft: &mut Draft, id: Id, version: Option<u64>) -> Result<
     let name = group.display_name;
     draft.emit(Event::Deleted(Deleted { table: Table::Group as u32, id: Some(id), name: name.clone() }));
     reference::deleted(draft, "Group", id, Some(directory), &name);
-    if draft.is_cautious() && !group.is_local {
+    if !group.is_local {
         claims::group_deleted(draft, directory);
     }
     Ok(())
@@ -165,24 +160,15 @@ fn owned(draft: &Draft, directory: Id, id: Id) -> Result<Group, Rejected> {
 
 /// Numbers of users, each with the numbers of their groups. Unknown members are skipped: they must not block the rest
 /// of the change, which may remove someone's access.
-fn users(draft: &Draft, directory: Id, ids: &[Id], must_exist: bool) -> Result<BTreeMap<u32, Vec<u32>>, Rejected> {
+fn users(draft: &Draft, directory: Id, ids: &[Id]) -> Result<BTreeMap<u32, Vec<u32>>, Rejected> {
     if ids.len() > MEMBERS_CHANGE_MAX {
         return Err(Rejected::new(
             RejectedCode::Limit,
             format!("too many members: at most {MEMBERS_CHANGE_MAX} at once"),
         ));
     }
-    let mut users = BTreeMap::new();
-    for id in ids {
-        match draft.state.by_id::<User>(*id).filter(|user| user.directory == Some(directory)) {
-            Some(user) => drop(users.insert(user.number, user.groups)),
-            None if must_exist && draft.state.version() < 2 => {
-                return Err(invalid(format!("member `{id}` is not a user of this directory")));
-            }
-            None => {}
-        }
-    }
-    Ok(users)
+    let users = ids.iter().filter_map(|id| draft.state.by_id::<User>(*id));
+    Ok(users.filter(|user| user.directory == Some(directory)).map(|user| (user.number, user.groups)).collect())
 }
 
 fn check_external_id(id: &str) -> Result<(), Rejected> {

@@ -8,7 +8,7 @@ use crate::command::RecordMail;
 use crate::decide::Draft;
 use crate::rows::{Account, MailStatus, User};
 use crate::state::IndexKey;
-use crate::{Feature, Rejected, State};
+use crate::{Rejected, State};
 
 impl State {
     /// Returns true if an invitation may be mailed to the user's name. The user need not exist yet.
@@ -23,9 +23,7 @@ impl State {
     pub fn invited_as(&self, user: &User) -> String {
         match self.by_id::<Account>(user.id()) {
             Some(account) => account.invited_as,
-            None if self.supports(Feature::InvitationMail) && is_as_created(user) && self.is_local_user(user) => {
-                user.user_name.clone()
-            }
+            None if is_as_created(user) && self.is_local_user(user) => user.user_name.clone(),
             None => String::new(),
         }
     }
@@ -46,27 +44,16 @@ pub(crate) fn record(draft: &mut Draft, RecordMail { sent, undeliverable }: &Rec
     Ok(())
 }
 
-/// Sets [`Account::invited_as`] for accounts from before rules version 4.
-pub(crate) fn pin_names(draft: &mut Draft) {
-    for account in Vec::from_iter(draft.state.rows::<Account>()) {
-        if let Some(user) = draft.state.by_id::<User>(account.id()).filter(is_as_created) {
-            // A restore under earlier rules removed roles without a trace.
-            let had_role = user.id().epoch < draft.state.position().epoch;
-            draft.put_quiet(&Account { invited_as: user.user_name, had_role, ..account });
-        }
-    }
-}
-
 /// Sets [`Account::had_role`], before a restore removes all roles.
 pub(crate) fn remember_roles(draft: &mut Draft) {
     for account in Vec::from_iter(draft.state.rows::<Account>()) {
-        if draft.state.supports(Feature::InvitationMail) && leaver::has_role(draft.state, account.id()) {
+        if leaver::has_role(draft.state, account.id()) {
             draft.put_quiet(&Account { had_role: true, ..account });
         }
     }
 }
 
-fn is_as_created(user: &User) -> bool {
+pub(crate) fn is_as_created(user: &User) -> bool {
     user.version <= 1
 }
 

@@ -9,7 +9,7 @@ use crate::decide::Draft;
 use crate::end_date::is_later;
 use crate::rows::{Account, AdminRole, EnrolKind, Group, Maker, Token, User};
 use crate::state::{Table, decoded};
-use crate::{Actor, ActorKind, Body, Envelope, Event, Feature, Id, Permission, Rejected, RejectedCode, State};
+use crate::{Actor, ActorKind, Body, Envelope, Event, Id, Permission, Rejected, RejectedCode, State};
 
 /// The maker of a directory's token, decoded without the rest of the row.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -24,9 +24,6 @@ pub(crate) fn guarded(
     body: &Body,
     decide: fn(&mut Draft, &Body) -> Result<(), Rejected>,
 ) -> Result<(), Rejected> {
-    if !draft.state.supports(Feature::Leavers) {
-        return decide(draft, body);
-    }
     draft.departed_maker = departed_maker(draft).filter(|maker| !enables_only_owner(draft.state, body, maker));
     // Disabling is never refused: it is the response to a stolen account.
     let must_keep_owner =
@@ -136,9 +133,7 @@ fn gives_role(state: &State, envelope: &Envelope) -> bool {
             change.group.is_some_and(|id| state.is_privileged_group(id))
         }
         Some(Event::UserPut(user)) if extends_role(state, &decoded(before), user) => true,
-        Some(Event::UserPut(user))
-            if is_later(user.expires_ms, decoded::<User>(before).expires_ms) && state.supports(Feature::LeadLimits) =>
-        {
+        Some(Event::UserPut(user)) if is_later(user.expires_ms, decoded::<User>(before).expires_ms) => {
             has_role(state, user.id())
         }
         Some(Event::UserPut(user)) if user.is_enabled() => {

@@ -4,23 +4,23 @@
 
 use std::collections::BTreeMap;
 
+use crate::Id;
 use crate::decide::Draft;
 use crate::limits::Limit;
 use crate::rows::{Directory, EnrolKey, Ephemeral, JoinRule, Login, PortalGroup, User};
-use crate::{Feature, Id};
 
 /// Logins count from the sign-in.
 pub(crate) fn shorten_logins(draft: &mut Draft) {
     let directories = draft.state.rows::<Directory>().filter_map(|row| Some((row.id(), row.login?.login_life_ms())));
     let portals = draft.state.rows::<PortalGroup>().map(|row| (row.id(), row.spec.login_life_ms()));
     let lives_ms: BTreeMap<Id, u64> = directories.chain(portals).collect();
-    let local_ms = draft.state.supports(Feature::LocalLoginLife).then(|| draft.state.local_sign_in().login_life_ms());
+    let local_ms = draft.state.local_sign_in().login_life_ms();
     for login in Vec::from_iter(draft.state.rows::<Login>().filter(|login| !login.is_by_code())) {
         let directory = login.user.and_then(|id| draft.state.by_id::<User>(id)?.directory);
         let settings = directory.into_iter().chain(login.browser.as_ref().map(|browser| browser.group));
         // The owners of a directory with an identity provider follow its setting.
         let is_local = login.method == Login::LOCAL && directory.is_none_or(|id| !lives_ms.contains_key(&id));
-        let lives = settings.filter_map(|id| lives_ms.get(&id).copied()).chain(local_ms.filter(|_| is_local));
+        let lives = settings.filter_map(|id| lives_ms.get(&id).copied()).chain(is_local.then_some(local_ms));
         let end_ms = lives.min().map(|life_ms| login.login_ms + life_ms);
         if let Some(expires_ms) = end_ms.filter(|end_ms| *end_ms < login.expires_ms) {
             draft.put_quiet(&Login { expires_ms, ..login });

@@ -3,7 +3,6 @@
 //! **Invariant:** inviting, resetting, renaming, regrouping or deleting a user needs every permission that the user has or would get.
 
 use super::{account, local_group, maker, sign_out, user};
-use crate::Feature;
 use crate::command::{
     AddUser, ChangeUser, GroupChanges, Invite, Rejected, RejectedCode, UserChange, UserFields, UserNames,
 };
@@ -48,7 +47,6 @@ pub(crate) fn change(draft: &mut Draft, ChangeUser { user, change }: &ChangeUser
     let directory = draft.state.local_directory().filter(|local| local.id == user.directory);
     if let UserChange::Groups(changes) = change
         && directory.is_none()
-        && draft.state.supports(Feature::LocalGroups)
     {
         return local_group::regroup(draft, &user, changes);
     }
@@ -211,7 +209,7 @@ pub(crate) fn invite(
         secret_sha256: invite.secret_sha256.clone(),
         expires_ms: draft.now_ms() + invite.life_ms,
         maker: maker::actor(draft),
-        generation: if draft.state.supports(Feature::InvitationGenerations) { generation } else { 0 },
+        generation,
     };
     let had_role = draft.state.by_id::<Account>(user).is_some_and(|account| account.had_role);
     let invited_as = draft.state.invited_as(&row);

@@ -1,4 +1,4 @@
-//! Groups that were created here: adding and removing single members, roles, and the migration to one kind.
+//! Groups that were created here: adding and removing single members, and roles.
 //!
 //! Files, invitations, imports and forms all edit the same list of members, which [`user_list`] stores. While a group
 //! that invitations created has only local users, it belongs to the local directory, whose SCIM client may take it over.
@@ -7,20 +7,20 @@
 //! administrator.
 //! **Invariant:** a group of the local directory is never pruned.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::local::{self, conflict};
 use super::successors::Successors;
 use super::{group, user_list};
-use crate::command::{ChangeGroup, GroupChanges, GroupFields};
+use crate::command::{ChangeGroup, GroupChanges};
 use crate::decide::policy::revision;
-use crate::decide::{Draft, check_name, invalid, legacy, not_found};
+use crate::decide::{Draft, check_name, invalid, not_found};
 use crate::end_date::has_passed;
-use crate::limits::{GROUP_CHANGES_MAX, GROUP_USERS_MAX, LISTED_USERS_MAX};
+use crate::limits::{GROUP_CHANGES_MAX, GROUP_USERS_MAX};
 use crate::policy::is_there;
 use crate::rows::{AdminRole, Group, Reference, User};
 use crate::state::{IndexKey, Table, Unnamed};
-use crate::{Event, Feature, Id, Rejected, RejectedCode, State, spec};
+use crate::{Event, Id, Rejected, RejectedCode, State, spec};
 
 /// Former members that a group remembers.
 const FORMER_USERS_MAX: usize = 1_000;
@@ -34,9 +34,8 @@ pub(crate) fn regroup(draft: &mut Draft, user: &User, changes: &GroupChanges) ->
         match draft.state.editable_groups(written).into_iter().next() {
             Some(group) => set_member(draft, group, user, true)?,
             None => {
-                if create(draft, written, user)? {
-                    revision::next(draft, &format!("changed the groups of `{}`", user.user_name));
-                }
+                create(draft, written, user)?;
+                revision::next(draft, &format!("changed the groups of `{}`", user.user_name));
             }
         }
     }
@@ -58,7 +57,7 @@ pub(crate) fn add_new_users(draft: &mut Draft, written: &str, users: &[&User]) -
         return add_new_users(draft, written, others);
     };
     draft.need_role(group.role(), || format!("adding a member to `{}`", group.display_name))?;
-    if let Some(directory) = group.directory.filter(|_| !draft.state.has_list(&group)) {
+    if let Some(directory) = group.directory.filter(|_| group.is_pushed()) {
         let add = users.iter().map(|user| user.id()).collect();
         return group::change_in(draft, directory, &ChangeGroup { id: group.id(), add, ..Default::default() });
     }
@@ -73,9 +72,6 @@ pub(crate) fn add_new_users(draft: &mut Draft, written: &str, users: &[&User]) -
 
 /// Moves a group to the local directory, so that it can have a role.
 pub(crate) fn into_local(draft: &mut Draft, list: Group) -> Result<Group, Rejected> {
-    if !draft.state.supports(Feature::OneGroupKind) {
-        return legacy::local_group::into_local(draft, list);
-    }
     check_has_no_twin(draft.state, &list)?;
     let group = Group { directory: local::directory(draft).id, is_local: true, is_kept: true, ..list };
     if let Some(other) = first_outsider(draft.state, &group) {
@@ -102,23 +98,6 @@ pub(crate) fn placed(state: &State, group: Group) -> Result<Group, Rejected> {
     Ok(Group { directory: None, is_local: false, ..group })
 }
 
-/// When version 5 is finalised: lists the members of the local directory's own groups. Nobody joins or leaves.
-pub(crate) fn migrate(draft: &mut Draft) {
-    let Some(local) = draft.state.local_directory() else { return };
-    let own = draft.state.rows_of::<Group>(local.id(), 0).filter(|group| group.is_local);
-    let mut groups = BTreeMap::from_iter(own.map(|group| (group.number, Group { is_kept: true, ..group })));
-    for user in draft.state.rows_of::<User>(local.id(), 0) {
-        // An expired membership is listed too, so that a file cannot revive it.
-        let expired = user.membership_ends.iter().filter(|end| has_passed(end.expires_ms, draft.now_ms()));
-        for number in BTreeSet::from_iter(user.groups.iter().copied().chain(expired.map(|end| end.number))) {
-            if let Some(group) = groups.get_mut(&number) {
-                group.users.push(Reference { expires_ms: user.member_until_ms(number), ..listed(&user) });
-            }
-        }
-    }
-    groups.into_values().for_each(|group| draft.emit(Event::GroupPut(group)));
-}
-
 /// A member who is, or could turn out to be, a user of another directory than the group's.
 fn first_outsider<'a>(state: &State, group: &'a Group) -> Option<&'a Reference> {
     // The directory is the third field.
@@ -127,48 +106,41 @@ fn first_outsider<'a>(state: &State, group: &'a Group) -> Option<&'a Reference> 
 }
 
 fn set_member(draft: &mut Draft, group: Group, user: &User, joins: bool) -> Result<(), Rejected> {
-    let has_list = draft.state.has_list(&group);
     let is_at_home = group.directory == user.directory;
     if joins && is_at_home {
         draft.need_role(group.role(), || format!("adding a member to `{}`", group.display_name))?;
     }
-    if let Some(directory) = group.directory.filter(|_| !has_list && (is_at_home || !joins)) {
+    if let Some(directory) = group.directory.filter(|_| group.is_pushed() && (is_at_home || !joins)) {
         let (add, remove) = if joins { (vec![user.id()], Vec::new()) } else { (Vec::new(), vec![user.id()]) };
-        let before = draft.state.position();
         group::change_in(draft, directory, &ChangeGroup { id: group.id(), add, remove, ..Default::default() })?;
         // Around an expiry, the member list may already be as requested.
         if has_passed(user.member_until_ms(group.number), draft.now_ms()) {
             super::end_date::forget_members(draft, &group, &[user.id()]);
-        }
-        // Otherwise an edit of the group that was reviewed earlier would undo this.
-        if group.is_local && draft.state.position() != before {
-            revision::next(draft, &format!("changed the groups of `{}`", user.user_name));
         }
         return Ok(());
     }
     if group.is_pushed() {
         return Err(is_pushed(&group.display_name));
     }
-    let mut list = if has_list { group } else { legacy::local_group::into_list(draft, group)? };
+    let mut list = group;
     let before = list.users.len();
     if joins {
         list.users.retain(|listed| listed.id != user.id || !has_passed(listed.expires_ms, draft.now_ms()));
     }
     // The user takes the place of a deleted one of the same name, or leaves the denies that came with it.
-    let is_one_kind = draft.state.supports(Feature::OneGroupKind);
     let successor = Successors::new(draft.state, &[user]);
-    let is_predecessor = |it: &Reference| (joins || is_one_kind) && successor.follow(it) && !is_there(draft.state, it);
-    let is_listed = list.users.iter().any(|it| it.id == user.id || (!joins && is_one_kind && successor.follow(it)));
+    let is_predecessor = |it: &Reference| successor.follow(it) && !is_there(draft.state, it);
+    let is_listed = list.users.iter().any(|it| it.id == user.id || (!joins && successor.follow(it)));
     if is_listed == joins {
         return Ok(());
     }
     let gone = Vec::from_iter(list.users.extract_if(.., |listed| listed.id == user.id || is_predecessor(listed)));
     if joins {
         list.former_users.retain(|it| !it.name.eq_ignore_ascii_case(&user.user_name));
-    } else if is_one_kind && draft.state.is_privileged_group(list.id()) {
+    } else if draft.state.is_privileged_group(list.id()) {
         gone.into_iter().for_each(|entry| remember(&mut list, entry));
     }
-    if !joins && is_one_kind {
+    if !joins {
         successor.take_names(draft.state, &mut list);
     }
     list.users.extend(joins.then(|| listed(user)));
@@ -179,9 +151,8 @@ fn set_member(draft: &mut Draft, group: Group, user: &User, joins: bool) -> Resu
 
 /// `before` is the number of users that it listed so far. A migrated group may exceed the limit, but cannot grow then.
 fn store_list(draft: &mut Draft, list: Group, before: usize) -> Result<(), Rejected> {
-    let most = draft.state.group_users_max();
-    if list.users.len() > most.max(before) {
-        let message = format!("group `{}` can have at most {most} users", list.display_name);
+    if list.users.len() > GROUP_USERS_MAX.max(before) {
+        let message = format!("group `{}` can have at most {GROUP_USERS_MAX} users", list.display_name);
         return Err(Rejected::new(RejectedCode::Limit, message));
     }
     let list = placed(draft.state, list)?;
@@ -189,34 +160,22 @@ fn store_list(draft: &mut Draft, list: Group, before: usize) -> Result<(), Rejec
     Ok(())
 }
 
-/// Returns true if the new group is a configuration object, which needs a revision.
-fn create(draft: &mut Draft, written: &str, user: &User) -> Result<bool, Rejected> {
+/// Creates a group with one member. The caller begins the next revision.
+fn create(draft: &mut Draft, written: &str, user: &User) -> Result<(), Rejected> {
     let name = draft.state.without_local_prefix(written);
     if name.is_empty() || name.trim() != name || name.contains('/') {
         return Err(invalid("a local group's name must not be empty, contain `/`, or begin or end with a space"));
     }
-    match draft.state.group_named(name) {
-        Err(Unnamed::Unknown) => {}
-        _ if name != written => {}
-        Ok(list) if list.directory.is_none() => {
-            return Err(conflict(format!(
-                "add the user to the `kind: Group` `{name}` instead, or finalise the upgrade with `selvedge cluster finalise`"
-            )));
-        }
-        _ => return Err(is_pushed(name)),
+    if name == written && draft.state.group_id_named(name) != Err(Unnamed::Unknown) {
+        return Err(is_pushed(name));
     }
     let local = draft.state.local_directory().filter(|local| local.id == user.directory);
-    if let Some(local) = local.as_ref().filter(|_| !draft.state.supports(Feature::OneGroupKind)) {
-        let fields = GroupFields { display_name: name.to_owned(), members: vec![user.id()], ..Default::default() };
-        return group::create_in(draft, local.id(), &fields).map(|()| false);
-    }
     let mut list = spec::Group { name: name.to_owned(), users: vec![user.user_name.clone()], ..Default::default() };
     match local {
         Some(local) => (list.name, list.prune) = (format!("{}/{name}", local.name), Some(false)),
         None => check_name(name)?,
     }
-    user_list::put(draft, &list, Some(vec![listed(user)]), None)?;
-    Ok(true)
+    user_list::put(draft, &list, Some(vec![listed(user)]), None)
 }
 
 /// Keeps a name bound to its user, although the list no longer has it.
@@ -229,7 +188,7 @@ pub(crate) fn listed(user: &User) -> Reference {
     Reference { kind: "User".to_owned(), id: user.id, name: user.user_name.clone(), ..Reference::default() }
 }
 
-pub(crate) fn check_has_no_twin(state: &State, group: &Group) -> Result<(), Rejected> {
+fn check_has_no_twin(state: &State, group: &Group) -> Result<(), Rejected> {
     match state.editable_groups(&group.display_name).len() {
         ..=1 => Ok(()),
         _ => Err(has_twin(group)),
@@ -244,29 +203,21 @@ fn is_pushed(name: &str) -> Rejected {
     conflict(format!("the group `{name}` belongs to a directory: add the user there, or choose another name"))
 }
 
-pub(crate) fn only_local_users(group: &Group, detail: &str) -> Rejected {
+fn only_local_users(group: &Group, detail: &str) -> Rejected {
     invalid(format!("with a role, the group `{}` can have only local users: {detail}", group.display_name))
 }
 
 impl State {
-    /// Returns true if a group's row lists its members, which makes it a configuration object.
-    pub fn has_list(&self, group: &Group) -> bool {
-        group.directory.is_none() || (group.is_local && self.supports(Feature::OneGroupKind))
-    }
-
     /// The groups that are configuration objects.
     pub fn listed_groups(&self) -> impl Iterator<Item = Group> + '_ {
-        let local = self.local_directory().filter(|_| self.supports(Feature::OneGroupKind));
+        let local = self.local_directory();
         let directories = [Id::default()].into_iter().chain(local.map(|it| it.id()));
-        directories.flat_map(|id| self.rows_of::<Group>(id, 0)).filter(|group| !group.is_pushed())
+        directories.flat_map(|id| self.rows_of::<Group>(id, 0)).filter(Group::has_list)
     }
 
     /// The configuration object that a `kind: Group` of this name stands for.
     pub fn listed_group(&self, name: &str) -> Option<Group> {
-        match self.supports(Feature::OneGroupKind) {
-            true => self.by_id::<Group>(self.editable_group_ids(name).pop()?).filter(|group| !group.is_pushed()),
-            false => self.find(IndexKey::name(name)),
-        }
+        self.by_id::<Group>(self.editable_group_ids(name).pop()?).filter(Group::has_list)
     }
 
     /// A group as users write it.
@@ -280,10 +231,6 @@ impl State {
         }
     }
 
-    pub(crate) fn group_users_max(&self) -> usize {
-        if self.supports(Feature::OneGroupKind) { GROUP_USERS_MAX } else { LISTED_USERS_MAX }
-    }
-
     /// The groups that a name means when a user's groups are changed: two if it is the bare name of twins.
     pub fn editable_groups(&self, written: &str) -> Vec<Group> {
         self.editable_group_ids(written).into_iter().filter_map(|id| self.by_id(id)).collect()
@@ -293,9 +240,7 @@ impl State {
     pub fn editable_group_ids(&self, written: &str) -> Vec<Id> {
         let name = self.without_local_prefix(written);
         let local = self.local_directory().and_then(|it| self.find_id(Table::Group, &IndexKey::scoped(it.id(), name)));
-        let list = self
-            .find_id(Table::Group, &IndexKey::name(name))
-            .filter(|_| self.supports(Feature::LocalGroups) && (name == written || local.is_none()));
+        let list = self.find_id(Table::Group, &IndexKey::name(name)).filter(|_| name == written || local.is_none());
         local.into_iter().chain(list).collect()
     }
 

@@ -3,7 +3,6 @@
 //! Brokers that serve `web` have verified the user; here it is decided whether the user and the device may.
 
 use super::{local_group, sign_out, user};
-use crate::Feature;
 use crate::command::{
     AnswerLoginCode, AskLoginCode, ConfirmLogins, LogIn, LogInOn, LogOut, NewDevice, Rejected, RejectedCode,
     SealedField, SetGroupRole, UserFields,
@@ -35,7 +34,7 @@ pub(crate) fn log_in(draft: &mut Draft, login: &LogIn) -> Result<(), Rejected> {
     let usual = draft.state.local_sign_in();
     let settings = directory.login.as_deref().or(login.local.map(|_| &usual));
     let settings = settings.ok_or_else(|| denied("this directory has no identity provider"))?;
-    if draft.is_cautious() && login.local.is_some() != (login.method == Login::LOCAL) {
+    if login.local.is_some() != (login.method == Login::LOCAL) {
         return Err(invalid("local accounts must use the sign-in method `local`, and other users cannot"));
     }
     super::github::sign_in(draft, &directory, login.github.as_deref())?;
@@ -126,7 +125,7 @@ fn check_claims(login: &LogIn) -> Result<(), Rejected> {
 
 /// Logs in the user of a device that was enrolled with a one-time code.
 pub(crate) fn by_code(draft: &mut Draft, device: Id, user: &User) -> Result<(), Rejected> {
-    if draft.state.version() < 2 || !draft.state.codes_sign_in(user) {
+    if !draft.state.codes_sign_in(user) {
         return Ok(());
     }
     let now_ms = draft.now_ms();
@@ -228,7 +227,7 @@ fn enrol_device(draft: &mut Draft, user: &User, settings: &spec::Directory, new:
         )));
     }
     let name = if new.name.is_empty() { "unnamed" } else { &new.name };
-    check_device_name(draft, name)?;
+    check_device_name(name)?;
     let unapproved = device_approval::is_needed(draft.state, user)?;
     let id = draft.next_id();
     let enrolled_ms = draft.now_ms();
@@ -333,16 +332,11 @@ pub(crate) fn set_group_role(draft: &mut Draft, set: &SetGroupRole) -> Result<()
     if group.disabled && role != AdminRole::Unspecified {
         return Err(invalid("a disabled group cannot have a role: enable it first"));
     }
-    if group.directory.is_none() && draft.state.supports(Feature::LocalGroups) {
+    if group.directory.is_none() {
         if role == AdminRole::Unspecified {
             return Ok(());
         }
         group = local_group::into_local(draft, group)?;
-    }
-    if group.directory.is_none() {
-        return Err(invalid(
-            "only directory groups can have a role: anyone who can edit this group could add themselves to it",
-        ));
     }
     let directory = group.directory.and_then(|id| draft.state.by_id::<Directory>(id)).unwrap_or_default();
     if let Some(maker) = directory.token_maker.filter(|maker| !maker.is_owner && role != AdminRole::Unspecified) {

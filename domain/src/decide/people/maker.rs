@@ -9,11 +9,11 @@ use crate::decide::{Draft, not_found};
 use crate::rows::{
     Account, AdminRole, Device, Directory, EnrolKey, EnrolKind, JoinRule, Maker, Phone, PortalToken, Row, Token, User,
 };
-use crate::{Event, Feature, Id, Permission, Rejected, RejectedCode, State};
+use crate::{Event, Id, Permission, Rejected, RejectedCode, State};
 
-/// The actor as the maker of a credential; none under rules that do not record it.
+/// The actor as the maker of a credential; none if it has no ID.
 pub(crate) fn actor(draft: &Draft) -> Option<Maker> {
-    let (kind, id) = draft.is_cautious().then(|| draft.author())?;
+    let (kind, id) = draft.author();
     let id = id?;
     let token = draft.state.by_id::<Token>(id);
     let is_owner =
@@ -92,7 +92,7 @@ pub(crate) fn revoke(draft: &mut Draft, credential: &Issued) -> Result<(), Rejec
         CredentialKind::ScimToken => {
             let old: Directory = row(draft, credential)?;
             draft.emit(Event::DirectoryPut(Directory {
-                former_token_sha256: former_token(draft.state, &old),
+                former_token_sha256: former_token(&old),
                 token_sha256: Vec::new(),
                 generation: old.generation + 1,
                 token_maker: None,
@@ -114,9 +114,8 @@ pub(crate) fn revoke(draft: &mut Draft, credential: &Issued) -> Result<(), Rejec
 }
 
 /// The hash that a directory keeps when its SCIM token is replaced or revoked.
-pub(crate) fn former_token(state: &State, old: &Directory) -> Vec<u8> {
-    let is_kept = state.supports(Feature::FormerScimTokens) && !old.token_sha256.is_empty();
-    if is_kept { &old.token_sha256 } else { &old.former_token_sha256 }.clone()
+pub(crate) fn former_token(old: &Directory) -> Vec<u8> {
+    if old.token_sha256.is_empty() { &old.former_token_sha256 } else { &old.token_sha256 }.clone()
 }
 
 fn need_role_for(draft: &Draft, credential: &Issued, action: &str) -> Result<(), Rejected> {

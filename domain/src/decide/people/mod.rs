@@ -12,19 +12,19 @@ pub(super) mod github;
 #[cfg(test)]
 mod github_tests;
 pub(super) mod group;
-pub(super) mod invitation_mail;
+pub(crate) mod invitation_mail;
 pub(super) mod invitations;
 pub(super) mod leaver;
-pub(super) mod lifetime;
+pub(crate) mod lifetime;
 pub(super) mod local;
-pub(super) mod local_group;
+pub(crate) mod local_group;
 pub(super) mod login;
 #[cfg(test)]
 mod login_tests;
 pub(super) mod maker;
 pub(super) mod passkey;
 pub(crate) mod password;
-pub(super) mod portal_token;
+pub(crate) mod portal_token;
 pub(super) mod provider_logout;
 #[cfg(test)]
 mod restriction_tests;

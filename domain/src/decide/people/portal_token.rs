@@ -3,7 +3,6 @@
 //! **Invariant:** only a user's own login at a portal of the application's group makes a token for that user.
 
 use super::maker;
-use crate::Feature;
 use crate::command::{CreatePortalToken, Rejected, RejectedCode, RevokePortalToken};
 use crate::decide::machines::{enrol, site};
 use crate::decide::policy::reference;
@@ -40,9 +39,7 @@ pub(crate) fn create(draft: &mut Draft, create: &CreatePortalToken) -> Result<()
         let message = format!("a user or workload can have at most {PORTAL_TOKENS_MAX} tokens: revoke one first");
         return Err(Rejected::new(RejectedCode::Limit, message));
     }
-    if draft.state.supports(Feature::EndedPortalTokens) {
-        forget_oldest_ended(draft, owner);
-    }
+    forget_oldest_ended(draft, owner);
     let id = draft.next_id();
     draft.emit(Event::PortalTokenPut(PortalToken {
         id: Some(id),
@@ -131,9 +128,7 @@ pub(crate) fn shorten(draft: &mut Draft, application: Id, life_s: u32) {
 pub(crate) fn end(draft: &mut Draft, token: &PortalToken) {
     let name = token.principal().to_string();
     draft.emit(Event::Deleted(Deleted { table: Table::PortalToken as u32, id: token.id, name }));
-    if draft.state.supports(Feature::EndedPortalTokens) {
-        draft.put_quiet(&PortalToken { revoked: true, ..token.clone() });
-    }
+    draft.put_quiet(&PortalToken { revoked: true, ..token.clone() });
 }
 
 #[cfg(test)]

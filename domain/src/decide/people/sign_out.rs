@@ -7,7 +7,7 @@ use super::maker;
 use crate::credential::{CredentialKind, Issued};
 use crate::decide::{Draft, not_found};
 use crate::rows::{Login, User};
-use crate::{Event, Feature, Id, Permission, Rejected, State};
+use crate::{Event, Id, Permission, Rejected, State};
 
 pub(crate) fn everywhere(draft: &mut Draft, id: Id) -> Result<(), Rejected> {
     draft.need(Permission::Disable)?;
@@ -37,9 +37,6 @@ pub(crate) fn refused(draft: &mut Draft, user: Id) -> Result<(), Rejected> {
 
 /// After a directory's provider was removed or replaced: revokes these kinds of its users' credentials.
 pub(crate) fn provider_removed(draft: &mut Draft, directory: Id, kinds: &[CredentialKind]) -> Result<(), Rejected> {
-    if !draft.state.supports(Feature::ProviderSignOut) {
-        return Ok(());
-    }
     let state = &*draft.state;
     let is_here = |it: &Issued| it.user.and_then(|id| state.by_id::<User>(id)?.directory) == Some(directory);
     let all = kinds.iter().flat_map(|kind| state.credentials(*kind, None, draft.now_ms()));

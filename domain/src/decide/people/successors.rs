@@ -5,34 +5,25 @@ use std::collections::BTreeSet;
 use super::local_group;
 use crate::decide::policy::reference;
 use crate::rows::{Group, Reference, User};
-use crate::{Feature, Id, State};
+use crate::{Id, State};
 
 /// Users of one directory, who may have the names of deleted or renamed members.
 pub(super) struct Successors {
     directory: Option<Id>,
     /// In lower case.
     names: BTreeSet<String>,
-    /// False before cluster version 5, which compares only a member's last name, without the directory.
-    compares_all_names: bool,
 }
 
 impl Successors {
     pub fn new(state: &State, users: &[&User]) -> Self {
-        let compares_all_names = state.supports(Feature::Spellings);
         let directory = users.first().and_then(|user| user.directory);
-        let prefixed = if compares_all_names { directory } else { None };
-        let names = users.iter().flat_map(|user| reference::names_of(state, prefixed, &user.user_name));
-        Self { directory, names: names.map(|name| name.to_ascii_lowercase()).collect(), compares_all_names }
+        let names = users.iter().flat_map(|user| reference::names_of(state, directory, &user.user_name));
+        Self { directory, names: names.map(|name| name.to_ascii_lowercase()).collect() }
     }
 
     /// Returns true if an entry has given up a name that one of these users has.
     pub fn follow(&self, entry: &Reference) -> bool {
-        entry.directory == self.directory
-            && if self.compares_all_names {
-                entry.names().any(|name| self.has(name))
-            } else {
-                self.has(entry.awaited())
-            }
+        entry.directory == self.directory && entry.names().any(|name| self.has(name))
     }
 
     /// Takes their names away from renamed members, so that the group's denies no longer cover them. A file that still has

@@ -1,7 +1,6 @@
 //! Users, as pushed by directories.
 
 use super::{account, bar, claims, user_list};
-use crate::Feature;
 use crate::command::{ActorKind, Rejected, RejectedCode, ReplaceUser, UserFields};
 use crate::decide::policy::{approval, reference};
 use crate::decide::{Draft, check_version, invalid, not_found};
@@ -9,7 +8,7 @@ use crate::event::{Deleted, Event};
 use crate::id::Id;
 use crate::limits::{NAME_CHARS_MAX, SCIM_BYTES_MAX};
 use crate::rows::User;
-use crate::state::{IndexKey, Shared, Table};
+use crate::state::{IndexKey, Table};
 
 pub(crate) fn create(draft: &mut Draft, fields: &UserFields) -> Result<(), Rejected> {
     let directory = draft.need_directory()?;
@@ -78,7 +77,7 @@ pub(crate) fn update(
     releases: bool,
 ) -> Result<(), Rejected> {
     check(draft, directory, fields, Some(&user))?;
-    let before = draft.is_cautious().then(|| user.clone());
+    let before = user.clone();
     if releases {
         user.vouched_epoch = draft.state.position().epoch;
     }
@@ -88,7 +87,7 @@ pub(crate) fn update(
         user.generation += 1;
     }
     let is_renamed = user.user_name != fields.user_name;
-    if is_renamed && draft.state.supports(Feature::NameHandover) {
+    if is_renamed {
         // A sync moves a leaver aside when an account is recreated, where other directories delete the user.
         if draft.actor.kind == ActorKind::Directory {
             // The user keeps their ID, so the bar takes that of the next event, which creates nothing.
@@ -98,7 +97,7 @@ pub(crate) fn update(
     }
     let old_name = is_renamed.then(|| user.user_name.clone());
     // A leaver who is moved aside leaves their tests to whoever takes the name.
-    let follows = is_renamed && fields.active && draft.state.supports(Feature::TestsFollowUsers);
+    let follows = is_renamed && fields.active;
     let tests = if follows { reference::tests_of(draft.state, &user) } else { Vec::new() };
     let mut changed = releases || user.active != fields.active;
     user.active = fields.active;
@@ -116,15 +115,13 @@ pub(crate) fn update(
     if changed {
         user.version += 1;
         user.modified_ms = draft.now_ms();
-        if let Some(before) = before {
-            if (&before.user_name, &before.external_id) != (&user.user_name, &user.external_id) {
-                bar::inherit(draft.state, &mut user);
-            }
-            if before.is_enabled() != user.is_enabled() {
-                approval::end_all(draft, user.id(), "the user was disabled");
-            }
-            claims::user_changed(draft, &before, &user);
+        if (&before.user_name, &before.external_id) != (&user.user_name, &user.external_id) {
+            bar::inherit(draft.state, &mut user);
         }
+        if before.is_enabled() != user.is_enabled() {
+            approval::end_all(draft, user.id(), "the user was disabled");
+        }
+        claims::user_changed(draft, &before, &user);
         draft.emit(Event::UserPut(user));
     }
     if changes_hands {
@@ -169,27 +166,10 @@ fn check(draft: &Draft, directory: Id, fields: &UserFields, is: Option<&User>) -
             format!("the attributes of a user must not exceed {SCIM_BYTES_MAX} bytes"),
         ));
     }
-    // A name or ID that the user already has needs no check.
-    let is_new = |name: &str, of: fn(&User) -> &str| is.is_none_or(|user| of(user) != name);
-    let taken = |index| draft.state.is_taken::<User>(index, is.map(User::id));
-    if is_new(&fields.user_name, |user| &user.user_name) && taken(IndexKey::scoped(directory, &fields.user_name)) {
+    // Only the name is unique: directories may give several users the same `externalId`, as Microsoft's examples do.
+    let is_new = is.is_none_or(|user| user.user_name != fields.user_name);
+    if is_new && draft.state.is_taken::<User>(IndexKey::scoped(directory, &fields.user_name), is.map(User::id)) {
         return Err(Rejected::new(RejectedCode::Conflict, format!("user `{}` already exists", fields.user_name)));
-    }
-    let others = |external_id: &String| {
-        let same = draft.state.sharing::<User>(&Shared::External(directory, external_id.clone()));
-        same.iter().any(|other| Some(other.id()) != is.map(User::id))
-    };
-    // Directories may give several users the same `externalId`, as Microsoft's examples do. Only earlier rules reject
-    // that.
-    if draft.state.version() < 2
-        && !fields.external_id.is_empty()
-        && is_new(&fields.external_id, |user| &user.external_id)
-        && others(&fields.external_id)
-    {
-        return Err(Rejected::new(
-            RejectedCode::Conflict,
-            format!("another user already has the `externalId` `{}`", fields.external_id),
-        ));
     }
     Ok(())
 }

@@ -10,13 +10,14 @@ use crate::command::{PolicyReference, Rejected, RejectedCode};
 use crate::decide::policy::matching::{self, AddedDirectory};
 use crate::decide::policy::reference;
 use crate::decide::policy::rollback::Rollback;
-use crate::decide::{Draft, check_name, invalid, legacy, not_found};
+use crate::decide::{Draft, check_name, invalid, not_found};
 use crate::end_date::{has_passed, is_later};
 use crate::event::{Deleted, Event, MembersChanged};
 use crate::id::Id;
+use crate::limits::GROUP_USERS_MAX;
 use crate::rows::{AdminRole, Directory, Group, LISTED, ListedUser, Members, Reference, User};
+use crate::spec;
 use crate::state::{IndexKey, Shared, State, Table, Unnamed, decoded};
-use crate::{Feature, spec};
 
 /// Creates or replaces a group. `restored` has its users in the revision that a rollback returns to.
 pub(crate) fn put(
@@ -25,7 +26,6 @@ pub(crate) fn put(
     restored: Option<Vec<Reference>>,
     rollback: Option<&Rollback>,
 ) -> Result<(), Rejected> {
-    let rollback = rollback.filter(|_| draft.state.supports(Feature::OneGroupKind));
     let then = rollback.and_then(|it| it.state().listed_group(&group.name));
     // In a rollback, a group that was there next to this one does not take its place.
     let is_other = |old: &Group| {
@@ -34,14 +34,9 @@ pub(crate) fn put(
     };
     let old = draft.state.listed_group(&group.name).filter(|old| !is_other(old));
     let name = &group.name;
-    let is_one_kind = draft.state.supports(Feature::OneGroupKind);
-    let most = draft.state.group_users_max();
-    let migrated = old.as_ref().filter(|_| is_one_kind).map_or(0, |old| old.users.len());
-    if name.contains('/') && !is_one_kind {
-        return Err(has_slash(name));
-    }
-    if group.users.len() > most.max(migrated) {
-        let message = format!("group `{name}`: at most {most} users; a directory can have larger groups");
+    let migrated = old.as_ref().map_or(0, |old| old.users.len());
+    if group.users.len() > GROUP_USERS_MAX.max(migrated) {
+        let message = format!("group `{name}`: at most {GROUP_USERS_MAX} users; a directory can have larger groups");
         return Err(Rejected::new(RejectedCode::Limit, message));
     }
     let mut row = match &old {
@@ -51,7 +46,7 @@ pub(crate) fn put(
     let mut users = listed(draft, group, restored.as_ref().unwrap_or(&row.users), &row)?;
     if rollback.is_some() && row.role() != AdminRole::Unspecified {
         keep_only_present(&mut users, &row.users);
-    } else if restored.is_none() && is_one_kind {
+    } else if restored.is_none() {
         keep_expired(&mut users, &row.users, draft.now_ms());
     }
     // Invitations decide the order and spelling of such a group's members, and a file need not agree with them.
@@ -85,17 +80,16 @@ pub(crate) fn put(
 /// A new group without members. It belongs to the local directory if its name says so, or if it did `then`.
 fn empty(draft: &mut Draft, group: &spec::Group, then: Option<&Group>, may_be_twin: bool) -> Result<Group, Rejected> {
     let state = &*draft.state;
-    let is_one_kind = state.supports(Feature::OneGroupKind);
-    let name = if is_one_kind { state.without_local_prefix(&group.name) } else { &group.name };
+    let name = state.without_local_prefix(&group.name);
     // An export may be applied to a cluster that has no local directory yet.
-    let name = name.strip_prefix("local/").filter(|_| is_one_kind).unwrap_or(name);
+    let name = name.strip_prefix("local/").unwrap_or(name);
     if name.contains('/') && then.is_none() {
-        return Err(has_slash(name));
+        return Err(invalid(format!("group `{name}`: the name must not contain `/`")));
     }
     if group.prune == Some(false) || then.is_some() {
         // Invitations allow more characters than files.
         super::group::check_characters(name)?;
-    } else if is_one_kind {
+    } else {
         check_name(name)?;
     }
     let is_taken = |directory: Id| state.is_taken::<Group>(IndexKey::scoped(directory, name), None);
@@ -107,7 +101,7 @@ fn empty(draft: &mut Draft, group: &spec::Group, then: Option<&Group>, may_be_tw
     }
     // A rollback may bring back the twin of a directory's group.
     if directory.is_none()
-        && !(may_be_twin && state.supports(Feature::LocalGroups))
+        && !may_be_twin
         && let Some(directory) = state.rows::<Directory>().find(|directory| is_taken(directory.id()))
     {
         let message = format!("group `{name}`: directory `{}` already has a group of this name", directory.name);
@@ -125,10 +119,6 @@ fn empty(draft: &mut Draft, group: &spec::Group, then: Option<&Group>, may_be_tw
     };
     draft.state.meta.group_number_next += 1;
     Ok(row)
-}
-
-fn has_slash(name: &str) -> Rejected {
-    invalid(format!("group `{name}`: the name must not contain `/`"))
 }
 
 /// A rollback never adds to a group with a role, and never extends a membership of it.
@@ -161,7 +151,7 @@ fn memberships(users: &[Reference]) -> BTreeSet<(Result<Id, &str>, u64)> {
 pub(crate) fn store(draft: &mut Draft, list: &Group) {
     draft.emit(Event::GroupPut(Group { modified_ms: draft.now_ms(), version: list.version + 1, ..list.clone() }));
     let removed = update_members(draft, list);
-    if draft.state.supports(Feature::OneGroupKind) && !removed.is_empty() {
+    if !removed.is_empty() {
         let listed = BTreeSet::from_iter(list.users.iter().filter_map(|it| it.id));
         let ids = removed.into_iter().filter_map(|number| draft.state.find_id(Table::User, &IndexKey::Number(number)));
         let unlisted = Vec::from_iter(ids.filter(|id| !listed.contains(id)));
@@ -171,8 +161,7 @@ pub(crate) fn store(draft: &mut Draft, list: &Group) {
 
 /// Deletes a group that was created here. Policies that name it wait for a new one.
 pub(crate) fn delete(draft: &mut Draft, name: &str) -> Result<(), Rejected> {
-    let group = draft.state.listed_group(name).or_else(|| legacy::local_group::named(draft.state, name));
-    let group = group.ok_or_else(|| not_found("Group", name))?;
+    let group = draft.state.listed_group(name).ok_or_else(|| not_found("Group", name))?;
     draft.need_role(group.role(), || format!("deleting the group `{name}`"))?;
     let (id, name) = (group.id(), group.display_name);
     draft.emit(Event::Deleted(Deleted { table: Table::Group as u32, id: Some(id), name: name.clone() }));
@@ -236,17 +225,12 @@ fn update_members(draft: &mut Draft, group: &Group) -> Vec<u32> {
 
 /// Before a user gives up their name: the lists remember it and the directory, by which a namesake is recognised.
 pub(crate) fn remember_name(draft: &mut Draft, user: &User) {
-    if !draft.is_cautious() {
-        return;
-    }
     let names = reference::names_of(draft.state, user.directory, &user.user_name);
     for mut list in lists_of(draft.state, user) {
         for listed in list.users.iter_mut().filter(|listed| listed.id == user.id) {
-            if draft.state.supports(Feature::Spellings) {
-                for name in [std::mem::take(&mut listed.last_name), user.user_name.clone()] {
-                    if !name.is_empty() {
-                        listed.remember(&name);
-                    }
+            for name in [std::mem::take(&mut listed.last_name), user.user_name.clone()] {
+                if !name.is_empty() {
+                    listed.remember(&name);
                 }
             }
             listed.directory = user.directory;
@@ -260,10 +244,10 @@ pub(crate) fn remember_name(draft: &mut Draft, user: &User) {
 
 /// The groups that list a user, also with a membership that has expired.
 fn lists_of(state: &State, user: &User) -> Vec<Group> {
-    let dated = user.membership_ends.iter().map(|end| end.group).filter(|_| state.supports(Feature::OneGroupKind));
+    let dated = user.membership_ends.iter().map(|end| end.group);
     let mut ids = Vec::from_iter(state.group_ids_of(user));
     ids.extend(Vec::from_iter(dated.filter(|id| !ids.contains(id))));
-    ids.into_iter().filter_map(|id| state.by_id::<Group>(id)).filter(|group| state.has_list(group)).collect()
+    ids.into_iter().filter_map(|id| state.by_id::<Group>(id)).filter(|group| !group.is_pushed()).collect()
 }
 
 impl State {
@@ -273,14 +257,12 @@ impl State {
             return Vec::new();
         }
         let names = reference::names_of(self, user.directory, &user.user_name);
-        let has_all_names = self.supports(Feature::Spellings);
         let is_own = |listed: &str| names.iter().any(|name| IndexKey::name(name) == IndexKey::name(listed));
         let is_namesake = |listed: &Reference| {
             listed.directory.is_none_or(|directory| Some(directory) == user.directory)
-                && if has_all_names { listed.names().any(is_own) } else { is_own(listed.awaited()) }
+                && listed.names().any(is_own)
                 && listed.id.is_some_and(|id| {
-                    let has_given_it_up =
-                        listed.directory.is_some() && id != user.id() && self.supports(Feature::NameHandover);
+                    let has_given_it_up = listed.directory.is_some() && id != user.id();
                     has_given_it_up || self.stored(Table::User, &id.key()).is_none()
                 })
         };

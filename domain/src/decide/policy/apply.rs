@@ -7,11 +7,9 @@ use super::delegation::{self, lead};
 use super::matching::{self, AddedDirectory};
 use super::rollback::Rollback;
 use super::{portal, publish, reference, revision};
-use crate::Feature;
 use crate::command::{Apply, CompiledPolicy, PolicyReference, Rejected, RejectedCode, SealedField};
 use crate::decide::audit::channel;
 use crate::decide::cluster::secret;
-use crate::decide::legacy::local_group;
 use crate::decide::machines::{agent, join_rule, posture, site};
 use crate::decide::people::{directory, lifetime, user_list};
 use crate::decide::{Draft, check_name, invalid, not_found};
@@ -77,7 +75,7 @@ pub(crate) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
     }
     super::rename::all(draft, change, &reversed)?;
     puts.sort_by_key(|(object, _)| rank(object.key().kind));
-    if rollback.is_some() && draft.state.supports(Feature::PublishedTakeover) {
+    if rollback.is_some() {
         puts.iter().for_each(|(object, _)| publish::hand_back(draft, object));
     }
     for (object, one) in puts.into_iter().filter(|(object, _)| !object.is_published()) {
@@ -87,12 +85,11 @@ pub(crate) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
         secret::put_fields(draft, table_of(object.key().kind), &one.secrets)?;
     }
     super::disabling::all(draft, change, then)?;
-    if draft.state.supports(Feature::PublishedTakeover) && draft.state.position() != before {
+    if draft.state.position() != before {
         if seen.iter().any(|key| key.kind == Kind::Segment) {
             publish::displace(draft)?;
         }
-        let is_local = |kind| kind == Kind::Organisation && draft.state.supports(Feature::LocalLoginLife);
-        if seen.iter().any(|key| matches!(key.kind, Kind::Directory | Kind::PortalGroup) || is_local(key.kind)) {
+        if seen.iter().any(|key| matches!(key.kind, Kind::Directory | Kind::PortalGroup | Kind::Organisation)) {
             lifetime::shorten_logins(draft);
         }
     }
@@ -104,8 +101,7 @@ pub(crate) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
     publish::check_denies(draft.state)?;
     join_rule::check_all(draft.state)?;
     // Policies cannot break a segment.
-    let checks_segments =
-        seen.iter().any(|key| key.kind != Kind::Policy) || draft.state.version() < crate::policy::CAUTIOUS_SINCE;
+    let checks_segments = seen.iter().any(|key| key.kind != Kind::Policy);
     if checks_segments {
         check_segment_references(draft.state)?;
     }
@@ -190,7 +186,7 @@ fn delete(draft: &mut Draft, key: &spec::Key) -> Result<(), Rejected> {
         Kind::Group => return user_list::delete(draft, &key.name),
     };
     let id = id.ok_or_else(|| not_found(&format!("{:?}", key.kind), &key.name))?;
-    if key.kind == Kind::ConnectorGroup && draft.state.version() >= 2 {
+    if key.kind == Kind::ConnectorGroup {
         check_is_empty(draft, id, &key.name)?;
     }
     if key.kind == Kind::Site {
@@ -243,15 +239,7 @@ fn put(
     rollback: Option<&Rollback>,
 ) -> Result<(), Rejected> {
     let name = object.key().name;
-    if let Object::Group(new) = object
-        && let Some(old) = local_group::named(draft.state, &name)
-    {
-        return match rollback {
-            Some(rollback) => local_group::roll_back(draft, old, new, rollback),
-            None => local_group::put(draft, old, new),
-        };
-    }
-    if !matches!(object, Object::Group(_)) || !draft.state.supports(Feature::OneGroupKind) {
+    if !matches!(object, Object::Group(_)) {
         check_name(&name)?;
     }
     match object {
@@ -293,9 +281,6 @@ fn put(
             put_row(draft, &name, row, Event::SegmentGroupPut, rows::SegmentGroup::id);
         }
         Object::Segment(segment) => {
-            if !draft.state.supports(Feature::PublishedTakeover) {
-                publish::check_is_not_published(draft.state, &name)?;
-            }
             let row = segment_row(draft, segment)?;
             super::routing::validate_check(&row)?;
             let row = delegation::mark_segment(draft, row);
@@ -490,7 +475,7 @@ fn owners(state: &State, segment: &str, names: &[String]) -> Result<Vec<Referenc
     let owner = |(written, before): (&PolicyReference, Option<&Reference>)| {
         // A deleted group leaves its place to one of its own directory, unless an administrator has chosen another.
         let before = match before {
-            Some(deleted) if state.supports(Feature::Spellings) && !is_there(state, deleted) => {
+            Some(deleted) if !is_there(state, deleted) => {
                 let is_chosen =
                     directories.split(&written.name).0.is_some() || matching::is_created_here(state, written);
                 (!is_chosen).then(|| Reference {

@@ -9,7 +9,6 @@ use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use super::reference;
-use crate::Feature;
 use crate::command::{AnswerAccess, Rejected, RejectedCode, RequestAccess};
 use crate::decide::{Draft, invalid, not_found};
 use crate::event::{Deleted, Event};
@@ -29,14 +28,12 @@ pub(crate) fn request(draft: &mut Draft, ask: &RequestAccess) -> Result<(), Reje
     let segment = draft.state.by_id::<Segment>(ask.segment).ok_or_else(|| not_found("application", ask.segment))?.id();
     let own: Vec<AccessRequest> = draft.state.sharing(&Shared::Owner(user));
     let is_same = |row: &&AccessRequest| {
-        row.segment == Some(segment)
-            && row.answer() == Answer::Open
-            && (!draft.is_cautious() || row.host() == host_of(&ask.target))
+        row.segment == Some(segment) && row.answer() == Answer::Open && row.host() == host_of(&ask.target)
     };
     let same = own.iter().rfind(is_same);
     let mut id = same.map(AccessRequest::id);
     // An owner may be looking at the old request, and must not approve more than that.
-    if let Some(old) = same.filter(|old| draft.is_cautious() && old.life_ms < life_ms) {
+    if let Some(old) = same.filter(|old| old.life_ms < life_ms) {
         draft.emit(Event::Deleted(Deleted {
             table: Table::AccessRequest as u32,
             id: id.take(),
@@ -85,13 +82,11 @@ pub(crate) fn answer(draft: &mut Draft, given: &AnswerAccess) -> Result<(), Reje
         return Err(Rejected::new(RejectedCode::Forbidden, "you cannot approve your own request"));
     }
     let now_ms = draft.now_ms();
-    if draft.is_cautious() {
-        check_is_open(&row, given.approved, now_ms)?;
-    }
+    check_is_open(&row, given.approved, now_ms)?;
     let until_ms = if given.approved { now_ms + life_ms(given.life_ms, row.life_ms)? } else { now_ms };
     let token = || draft.state.by_id::<Token>(author).map(|token| token.name);
     let answered_by = user.as_ref().map(|user| user.user_name.clone()).or_else(token).unwrap_or_default();
-    if draft.is_cautious() && (given.approved || row.is_in_force(now_ms)) {
+    if given.approved || row.is_in_force(now_ms) {
         // An earlier approval would outlast the end of this one.
         let is_earlier = |other: &AccessRequest| {
             other.id != row.id
@@ -177,10 +172,9 @@ impl AccessRequest {
         host_of(&self.target)
     }
 
-    /// Returns true if this is a request for a host of a segment. Before rules version 3, it is for all of them.
+    /// Returns true if this is a request for a host of a segment.
     pub fn is_for(&self, state: &State, segment: Id, host: &str) -> bool {
-        self.segment == Some(segment)
-            && (state.version() < crate::policy::CAUTIOUS_SINCE || self.host() == host || self.is_for_exit(state))
+        self.segment == Some(segment) && (self.host() == host || self.is_for_exit(state))
     }
 
     /// Returns true if this is a request for an exit, which is for all its hosts.
@@ -220,8 +214,7 @@ impl State {
         let scope = self.scope_of_user(&user.clone().at(self.time_ms()));
         let denies = LazyCell::new(|| Edits::denies_with_approvals(self));
         move |segment| {
-            self.supports(Feature::LeadApprovals)
-                && scope.as_ref().is_some_and(|scope| scope.has_segment(segment))
+            scope.as_ref().is_some_and(|scope| scope.has_segment(segment))
                 && !denies.concern(self, &[segment.id()].into())
         }
     }

@@ -12,14 +12,14 @@ use crate::policy::{Effects, name_now, resolve};
 use crate::rows::{Group, Receiver, Reference, Segment, SegmentGroup};
 use crate::spec::{Key, Kind, Object};
 use crate::state::IndexKey;
-use crate::{Feature, Rejected, State};
+use crate::{Rejected, State};
 
 /// An object with the current names of those that it refers to. `then` is the state that a rollback returns to.
 pub(crate) fn updated(now: &State, then: Option<&State>, object: &Object) -> Object {
     let update = |kind: Kind, name: &mut String| {
         let key = Key { kind, name: name.clone() };
         let renamed = then.and_then(|then| then.id_of(&key)).filter(|id| now.id_of(&key) != Some(*id));
-        if let Some(current) = renamed.filter(|_| now.supports(Feature::Renames)).and_then(|id| name_of(now, id)) {
+        if let Some(current) = renamed.and_then(|id| name_of(now, id)) {
             *name = current;
         }
     };

@@ -1,6 +1,6 @@
 //! Pairs the names in a new version of a policy or list with the references of the stored version.
 //!
-//! **Invariant:** from cluster version 5, a name stays with its user, group or workload in any case, and after renames.
+//! **Invariant:** a name stays with its user, group or workload in any case, and after renames.
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use crate::command::PolicyReference;
 use crate::policy::{directory_of, is_there, name_now, resolve};
 use crate::rows::{Directory, Reference};
-use crate::{Feature, Id, State};
+use crate::{Id, State};
 
 /// What `corp/ann` means where `ann` was written before.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -55,7 +55,7 @@ pub(crate) fn match_spellings<'a>(
     added: AddedDirectory,
     found: &mut [Option<&'a Reference>],
 ) {
-    if old.is_empty() || !found.contains(&None) || !state.supports(Feature::Spellings) {
+    if old.is_empty() || !found.contains(&None) {
         return;
     }
     let directories = Directories::of(state);

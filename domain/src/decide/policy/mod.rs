@@ -13,12 +13,12 @@ pub(super) mod matching;
 mod mentions;
 #[cfg(test)]
 mod namesake_tests;
-pub(super) mod namesakes;
+pub(crate) mod namesakes;
 pub(super) mod portal;
 pub(super) mod publish;
-pub(super) mod reference;
+pub(crate) mod reference;
 pub(super) mod rename;
-pub(super) mod revision;
+pub(crate) mod revision;
 pub(super) mod rollback;
 mod routing;
 pub(super) mod web_application;

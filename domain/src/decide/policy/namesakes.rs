@@ -9,7 +9,7 @@ use super::matching::{Directories, home};
 use crate::policy::{Effects, resolve};
 use crate::rows::{Directory, Group, Policy, Reference, User};
 use crate::state::{IndexKey, Shared, Table};
-use crate::{Feature, Id, State};
+use crate::{Id, State};
 
 /// Marks the names in a policy that can take access away, and finds their namesakes.
 pub(crate) fn begin(state: &State, policy: &mut Policy) {
@@ -32,7 +32,7 @@ pub(crate) fn inherit(reference: &mut Reference, before: Option<&Reference>) {
 
 /// Where `corp/ann` replaces a denied `ann`, carries over those of that directory, who may have other names by now.
 pub(crate) fn inherit_narrowed(state: &State, references: &mut [Reference], old: &[Reference]) {
-    if !state.supports(Feature::Spellings) || !references.iter().any(|reference| reference.name.contains('/')) {
+    if !references.iter().any(|reference| reference.name.contains('/')) {
         return;
     }
     let denied = old.iter().filter(|it| it.denies).flat_map(|it| it.names().map(move |name| (name, it)));

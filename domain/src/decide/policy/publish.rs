@@ -8,7 +8,6 @@ use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::revision;
-use crate::Feature;
 use crate::command::{Publish, Rejected, RejectedCode, Service};
 use crate::decide::machines::ephemeral;
 use crate::decide::{Draft, invalid};
@@ -213,13 +212,8 @@ pub(crate) fn check_denies(state: &State) -> Result<(), Rejected> {
         if let Some(policy) = denying.get(&segment.id()) {
             return Err(invalid(format!(
                 "policy `{policy}` denies the published application `{}`, which its publisher can withdraw: add a \
-                 `kind: Segment` with that name and host in the same change to replace it{}",
-                segment.name,
-                if state.supports(Feature::PublishedTakeover) {
-                    ""
-                } else {
-                    " once `selvedge cluster finalise` has finalised the upgrade"
-                }
+                 `kind: Segment` with that name and host in the same change to replace it",
+                segment.name
             )));
         }
     }

@@ -16,11 +16,8 @@ use crate::id::Id;
 use crate::limits::{Limit, POLICY_BYTES_MAX, POLICY_TESTS_MAX};
 use crate::policy::{Effects, directory_of, is_there, name_now, resolve, without_names};
 use crate::rows::{self, Directory, Policy, Reference};
+use crate::spec;
 use crate::state::{IndexKey, Shared, State, Table, Unnamed};
-use crate::{Feature, spec};
-
-/// First rules version in which policies may refer to objects that do not exist.
-const WAITING_SINCE: u32 = 2;
 
 /// Creates or replaces a policy. `restored` has its references in the revision that a rollback returns to.
 pub(crate) fn put_policy(
@@ -44,10 +41,7 @@ pub(crate) fn put_policy(
     }
     let old = draft.state.find::<Policy>(IndexKey::name(name));
     let known = restored.as_ref().or(old.as_ref().map(|old| &old.references)).map_or(&[][..], Vec::as_slice);
-    let mut before = match draft.state.version() {
-        ..WAITING_SINCE => vec![None; compiled.references.len()],
-        _ => matched(draft.state, known, &compiled.references, AddedDirectory::BindsAfresh),
-    };
+    let mut before = matched(draft.state, known, &compiled.references, AddedDirectory::BindsAfresh);
     let effects = Effects::of(&compiled.template);
     super::former_names::match_denied(draft.state, known, compiled, &effects, &mut before);
     let mut references = Vec::new();
@@ -62,10 +56,7 @@ pub(crate) fn put_policy(
             references.push(Reference { name: written.clone(), ..then.clone() });
             continue;
         }
-        let reference = match draft.state.version() {
-            ..WAITING_SINCE => resolve(draft.state, kind, written).map(|id| bound(kind, written, id)),
-            _ => refer(draft.state, before, kind, written, || effects.excludes(at)),
-        };
+        let reference = refer(draft.state, before, kind, written, || effects.excludes(at));
         references.push(reference.map_err(|error| {
             invalid(match error {
                 Unnamed::Unknown => format!("policy `{name}`: {kind} `{written}` not found"),
@@ -108,30 +99,22 @@ pub(crate) fn put_policy(
         expired: crate::end_date::has_passed(expires_ms, draft.now_ms()),
         scope,
     };
-    if draft.state.supports(Feature::NamesakeDenies) {
-        // These differ from `before` in a rollback.
-        let stored = old.as_ref().map_or(&[][..], |old| &old.references);
-        let current = matched(draft.state, stored, &compiled.references, AddedDirectory::BindsAfresh);
-        for ((reference, before), current) in row.references.iter_mut().zip(before).zip(current) {
-            // A rollback's text has today's names, but the restored deny also covered the name that it had then.
-            if let Some(then) = before.filter(|then| then.denies && restored.is_some() && then.name != reference.name)
-                && draft.state.supports(Feature::Spellings)
-            {
-                reference.remember(&reference.name.clone());
-                then.denied_names().for_each(|name| reference.remember(name));
-            }
-            namesakes::inherit(reference, before);
-            namesakes::inherit(reference, current);
+    // These differ from `before` in a rollback.
+    let stored = old.as_ref().map_or(&[][..], |old| &old.references);
+    let current = matched(draft.state, stored, &compiled.references, AddedDirectory::BindsAfresh);
+    for ((reference, before), current) in row.references.iter_mut().zip(before).zip(current) {
+        // A rollback's text has today's names, but the restored deny also covered the name that it had then.
+        if let Some(then) = before.filter(|then| then.denies && restored.is_some() && then.name != reference.name) {
+            reference.remember(&reference.name.clone());
+            then.denied_names().for_each(|name| reference.remember(name));
         }
-        namesakes::inherit_narrowed(draft.state, &mut row.references, stored);
-        namesakes::begin(draft.state, &mut row);
+        namesakes::inherit(reference, before);
+        namesakes::inherit(reference, current);
     }
+    namesakes::inherit_narrowed(draft.state, &mut row.references, stored);
+    namesakes::begin(draft.state, &mut row);
     draft.ids.push(row.id());
-    let says_the_same = |old: &Policy| match draft.state.version() {
-        ..WAITING_SINCE => *old == row,
-        _ => is_same(draft.state, old, &row),
-    };
-    if old.as_ref().is_some_and(says_the_same) {
+    if old.as_ref().is_some_and(|old| is_same(draft.state, old, &row)) {
         return Ok(());
     }
     let count = draft.state.count(Table::Policy);
@@ -157,7 +140,7 @@ pub(crate) fn refer(
 ) -> Result<Reference, Unnamed> {
     let kept = |before: &Reference| {
         let last_name = if before.awaited() == written { String::new() } else { before.awaited().to_owned() };
-        Reference { last_name, ..respelt(state, before, written) }
+        Reference { last_name, ..respelt(before, written) }
     };
     let there = before.filter(|before| is_there(state, before));
     if kind == "User" || (kind == "Workload" && there.is_none()) {
@@ -177,9 +160,7 @@ pub(crate) fn refer(
             let is_other = |own: &&Reference| directory_of(state, own) != directory_of(state, &found);
             Ok(own.filter(is_other).map_or(found, kept))
         }
-        Err(Unnamed::Ambiguous) if own.is_none() && state.supports(Feature::NamesakeDenies) && excludes() => {
-            Ok(waiting(kind, written))
-        }
+        Err(Unnamed::Ambiguous) if own.is_none() && excludes() => Ok(waiting(kind, written)),
         Err(Unnamed::Ambiguous) => own.map(kept).ok_or(Unnamed::Ambiguous),
         // Directories push these in their own time; other kinds are in the same files as the policy.
         Err(Unnamed::Unknown) if ["User", "Group", "Workload"].contains(&kind) => {
@@ -190,12 +171,9 @@ pub(crate) fn refer(
 }
 
 /// A reference under the name that a file has for it now. Older files may still have the previous one.
-pub(crate) fn respelt(state: &State, before: &Reference, written: &str) -> Reference {
+pub(crate) fn respelt(before: &Reference, written: &str) -> Reference {
     let mut reference = Reference { name: written.to_owned(), ..before.clone() };
-    if before.name != written
-        && IndexKey::name(&before.name) != IndexKey::name(written)
-        && state.supports(Feature::Spellings)
-    {
+    if before.name != written && IndexKey::name(&before.name) != IndexKey::name(written) {
         reference.remember(&before.name);
     }
     reference
@@ -209,7 +187,7 @@ fn is_same(state: &State, old: &Policy, new: &Policy) -> bool {
         let denies_same = !new.denies || old.name == new.name || name_now(state, old) == new.name;
         // A name that somebody else has by now is stored, so that it is reported.
         let is_mistaken = || resolve(state, &new.kind, &new.name).is_ok_and(|id| Some(id) != new.id);
-        let is_reported = old.name != new.name && new.kind == "User" && state.supports(Feature::Spellings);
+        let is_reported = old.name != new.name && new.kind == "User";
         denies_same
             && !(is_reported && is_there(state, new) && is_mistaken())
             && old.namesakes == new.namesakes
@@ -220,7 +198,7 @@ fn is_same(state: &State, old: &Policy, new: &Policy) -> bool {
     is_short(old) == is_short(new)
         // An administrator who applies a deny relies on it, so its lead must lose it.
         && (old.scope == new.scope
-            || (new.deny.is_none() && (new.scope.is_none() || !state.supports(Feature::LeadOwnership))))
+            || (new.deny.is_none() && new.scope.is_none()))
         && old.tests == new.tests
         && old.expires_ms == new.expires_ms
         && (old.mode, &old.template, old.references.len()) == (new.mode, &new.template, new.references.len())
@@ -231,9 +209,6 @@ fn is_same(state: &State, old: &Policy, new: &Policy) -> bool {
 /// After a user or a directory's group was renamed: policies remember the old name, unless it is the one that they have.
 /// Files may have it although no policy does, because applying the current name changes nothing.
 pub(crate) fn renamed(draft: &mut Draft, id: Id, old_name: &str) {
-    if !draft.state.supports(Feature::Spellings) {
-        return;
-    }
     delegation::remember_name(draft, id, old_name);
     let policies = with_former_name(draft.state, id, old_name);
     put_all(draft, policies, "a user or group in it was renamed");
@@ -278,9 +253,6 @@ pub(crate) fn deleted(draft: &mut Draft, kind: &str, id: Id, directory: Option<I
 
 /// Policies that refer to a deleted user, group or workload, as they have to be from now on.
 pub(crate) fn bereft(draft: &Draft, kind: &str, id: Id, directory: Option<Id>, name: &str) -> Vec<Policy> {
-    if draft.state.version() < WAITING_SINCE {
-        return Vec::new();
-    }
     let mut policies: Vec<Policy> = draft.state.sharing(&Shared::Named(id));
     for policy in &mut policies {
         let effects = Effects::of(&policy.template);
@@ -382,13 +354,9 @@ fn awaiting_except(
     directory: Option<Id>,
     name: &str,
 ) -> Vec<Policy> {
-    if draft.state.version() < WAITING_SINCE {
-        return Vec::new();
-    }
     let mut policies = namesakes::denying(draft.state, kind, name, &mut examined.searched);
     // A group that is created here replaces a deleted one, however either is stored.
-    let is_created_here =
-        kind == "Group" && draft.state.supports(Feature::LocalGroups) && draft.actor.kind != ActorKind::Directory;
+    let is_created_here = kind == "Group" && draft.actor.kind != ActorKind::Directory;
     let is_team = || directory.and_then(|id| draft.state.by_id::<Directory>(id)).is_some_and(|row| row.is_github());
     let local = (is_created_here && !is_team()).then(|| draft.state.local_directory()?.id).flatten();
     for name in names_of(draft.state, directory.or(local), name) {
@@ -410,7 +378,7 @@ fn awaiting_except(
 }
 
 /// Binds references that a policy waits for and that now exist; returns true if there were any.
-fn bind(state: &State, policy: &mut Policy) -> bool {
+pub(crate) fn bind(state: &State, policy: &mut Policy) -> bool {
     let Policy { references, template, .. } = policy;
     let effects = Effects::of(template);
     let mut is_changed = false;
@@ -442,27 +410,7 @@ pub(crate) fn found(state: &State, reference: &Reference, excludes: impl FnOnce(
     }
 }
 
-/// Policies written under earlier rules still refer to objects that were deleted since. Those that exclude somebody now
-/// wait for a new object of the same name. The directory it was in is no longer known, so nothing that grants access is
-/// rebound.
-pub(crate) fn mend(draft: &mut Draft) {
-    let mut policies: Vec<Policy> = draft.state.rows().collect();
-    policies.retain_mut(|policy| {
-        let mut is_changed = false;
-        let effects = Effects::of(&policy.template);
-        for at in 0..policy.references.len() {
-            if !is_there(draft.state, &policy.references[at]) && effects.excludes(at) {
-                policy.references[at].id = None;
-                is_changed = true;
-            }
-        }
-        bind(draft.state, policy);
-        is_changed
-    });
-    put_all(draft, policies, "");
-}
-
-fn put_all(draft: &mut Draft, policies: Vec<Policy>, reason: &str) {
+pub(crate) fn put_all(draft: &mut Draft, policies: Vec<Policy>, reason: &str) {
     if policies.is_empty() {
         return;
     }

@@ -14,7 +14,7 @@ use crate::policy::{is_there, resolve};
 use crate::rows::{Group, JoinRule, Policy, Receiver, Reference, Segment, SegmentGroup, WebApplication};
 use crate::spec::{Edit, Key, Kind};
 use crate::state::{IndexKey, Shared, Table};
-use crate::{Event, Feature, Id, Rejected, State};
+use crate::{Event, Id, Rejected, State};
 
 /// Former names that an object remembers.
 const FORMER_NAMES_MAX: usize = 10;
@@ -28,9 +28,6 @@ pub(crate) fn reversed(
     deletes: &mut Vec<Key>,
 ) -> Result<Vec<Edit>, Rejected> {
     let mut renames = Vec::new();
-    if !now.supports(Feature::Renames) {
-        return Ok(renames);
-    }
     let mut renamed = BTreeSet::new();
     for key in change.puts.iter().filter_map(|put| Some(put.object.as_ref()?.key())) {
         let Some(id) = then.id_of(&key).filter(|id| now.id_of(&key) != Some(*id)) else { continue };
@@ -44,7 +41,7 @@ pub(crate) fn reversed(
         renamed.insert(id);
         renames.push(Edit::rename(key.kind, &name, &key.name));
     }
-    // A group may be missing from the earlier objects although it existed: before its migration, or for an older CLI.
+    // A group may be missing from the earlier objects although it existed: its members were not recorded yet.
     let was_local = |id: Id| then.group_without_users(id).is_some_and(|group| group.is_local || group.is_kept);
     deletes.retain(|key| !now.id_of(key).is_some_and(|id| renamed.contains(&id) || was_local(id)));
     Ok(renames)
@@ -199,7 +196,7 @@ fn group(
     draft.emit(Event::GroupPut(Group { version: row.version + 1, modified_ms: draft.now_ms(), ..row }));
     followers.into_iter().for_each(|event| draft.emit(event));
     // A file may deny the group by this name, although applying it changed nothing. A rollback undoes that file too.
-    if change.restores.is_none() && draft.state.supports(Feature::Spellings) {
+    if change.restores.is_none() {
         let is_deny = |policy: &Policy| policy.references.iter().any(|it| it.denies && it.id == Some(id));
         for policy in reference::with_former_name(draft.state, id, &old_name).into_iter().filter(is_deny) {
             draft.emit(Event::PolicyPut(policy));
@@ -237,7 +234,7 @@ fn check_group_name(
             )));
         }
         if let Some(name) =
-            [group.display_name.as_str(), new].into_iter().find(|name| state.compares_groups(policy, name))
+            [group.display_name.as_str(), new].into_iter().find(|name| crate::policy::compares_groups(policy, name))
         {
             return Err(conflict(format!(
                 "policy `{}` compares the attribute `groups` with `{name}`, so the rename would change access: \

@@ -4,36 +4,25 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message as _;
 
-use crate::Feature;
 use crate::decide::Draft;
-use crate::decide::legacy::local_group;
 use crate::event::Event;
 use crate::id::Id;
 use crate::limits::{REVISIONS_BYTES_MAX, REVISIONS_MAX};
+use crate::migrate::revisions;
 use crate::rows::{self, Replaced, Revision};
 use crate::state::{State, Table, decoded};
-
-/// First rules version that keeps earlier revisions.
-const KEPT_SINCE: u32 = 2;
 
 /// Begins the next revision after the command has changed the configuration.
 pub(crate) fn next(draft: &mut Draft, reason: &str) {
     record(draft, reason, 0);
 }
 
-/// Begins the next revision after the rules have changed from an earlier version, and with them the verdicts.
-pub(crate) fn raised(draft: &mut Draft, before: u32) {
-    record(draft, &format!("rules version {}", draft.state.version()), before);
-}
-
-fn record(draft: &mut Draft, reason: &str, version_before: u32) {
+/// Like [`next`]. `version_before` is 0, unless the revision migrates the rows of that version.
+pub(crate) fn record(draft: &mut Draft, reason: &str, version_before: u32) {
     let mut cluster = draft.state.cluster().unwrap_or_default();
     cluster.policy_revision += 1;
     let number = cluster.policy_revision;
     draft.emit(Event::ClusterPut(cluster));
-    if draft.state.version() < KEPT_SINCE {
-        return;
-    }
     let (actor, actor_id) = draft.author();
     let (time_ms, reason, replaced) = (draft.now_ms(), reason.to_owned(), replaced(draft));
     draft.put_quiet(&Revision { number, time_ms, actor: actor.to_owned(), actor_id, reason, replaced, version_before });
@@ -51,17 +40,12 @@ fn record(draft: &mut Draft, reason: &str, version_before: u32) {
 /// Configuration objects that the command has changed since the last revision, as they were before.
 fn replaced(draft: &mut Draft) -> Vec<Replaced> {
     let (mut seen, mut replaced) = (BTreeSet::new(), Vec::new());
-    let is_one_kind = draft.state.supports(Feature::OneGroupKind);
-    let mut members = if is_one_kind { BTreeMap::new() } else { local_group::members_of_deleted_groups(draft) };
     for (change, before) in draft.since_revision() {
         let Some(table) = Table::from_number(change.table) else { continue };
         if !seen.insert((change.table, &change.key)) {
             continue;
         }
         let after = draft.state.stored(table, &change.key);
-        if let (Table::Group, Some(before), None, false) = (table, before, after, is_one_kind) {
-            replaced.extend(local_group::deleted_local_group(draft.state, decoded(before), &mut members));
-        }
         let versions = before.as_ref().zip(after);
         let transition = versions.and_then(|(before, after)| rows::Transition::between(table, before, after));
         // Of a group without a list, only these changes and its deletion are kept.
@@ -69,9 +53,7 @@ fn replaced(draft: &mut Draft) -> Vec<Replaced> {
             let row = decoded::<rows::Group>(before.as_ref().filter(|_| transition.is_some())?);
             Some((row.id(), row.display_name))
         };
-        let Some((id, name)) =
-            before.as_ref().or(after).and_then(|row| named(draft.state, table, row)).or_else(local_group)
-        else {
+        let Some((id, name)) = before.as_ref().or(after).and_then(|row| named(table, row)).or_else(local_group) else {
             continue;
         };
         if before.as_ref() != after {
@@ -79,7 +61,7 @@ fn replaced(draft: &mut Draft) -> Vec<Replaced> {
             let (table_number, deleted) = (table as u32, after.is_none());
             let mut one =
                 Replaced { table: table_number, id: Some(id), name, row, deleted, transition, ..Replaced::default() };
-            if let Some(after) = after.filter(|_| is_one_kind && table == Table::Group && before.is_some()) {
+            if let Some(after) = after.filter(|_| table == Table::Group && before.is_some()) {
                 leave_out_same_users(&mut one, &decoded(after));
             }
             replaced.push(one);
@@ -112,7 +94,7 @@ fn with_same_users(replaced: &Replaced, after: rows::Group) -> Option<rows::Grou
 }
 
 /// ID and name of a configuration object; none for all other rows.
-fn named(state: &State, table: Table, row: &[u8]) -> Option<(Id, String)> {
+fn named(table: Table, row: &[u8]) -> Option<(Id, String)> {
     macro_rules! named {
         ($row:ty, $($field:ident).+) => {{
             let row = decoded::<$row>(row);
@@ -140,7 +122,7 @@ fn named(state: &State, table: Table, row: &[u8]) -> Option<(Id, String)> {
         Table::WebApplication => named!(rows::WebApplication, spec.name),
         Table::Group => {
             let row = decoded::<rows::Group>(row);
-            state.has_list(&row).then(|| (row.id(), row.display_name))
+            (!row.is_pushed()).then(|| (row.id(), row.display_name))
         }
         _ => None,
     }
@@ -156,20 +138,21 @@ impl State {
             return None;
         }
         let mut state = self.clone();
+        let mut version = cluster.version;
         // Stored only at the end: a long list may have changed in every revision.
         let mut lists: BTreeMap<Id, rows::Group> = BTreeMap::new();
         for revision in later.iter().rev() {
             if revision.version_before != 0 {
                 std::mem::take(&mut lists).values().for_each(|list| _ = state.put(list));
-                cluster.version = revision.version_before;
+                version = revision.version_before;
             }
             for replaced in revision.replaced.iter().rev() {
                 let (table, id) = (Table::from_number(u8::try_from(replaced.table).ok()?)?, replaced.id?);
                 let is_settled = table == Table::Group
-                    && match (cluster.version >= Feature::OneGroupKind.version(), self.group_without_users(id)) {
+                    && match (revisions::has_all_lists(version), self.group_without_users(id)) {
                         // A directory has taken it over since.
                         (true, Some(now)) => now.is_pushed(),
-                        (false, None) => local_group::undo_deleted(&mut state, replaced, &later[0]),
+                        (false, None) => revisions::undo_deleted(&mut state, replaced, &later[0]),
                         _ => false,
                     };
                 if is_settled {
@@ -188,6 +171,7 @@ impl State {
         lists.values().for_each(|list| _ = state.put(list));
         cluster.policy_revision = number;
         state.put(&cluster);
+        revisions::migrate(&mut state, version);
         Some(state)
     }
 }

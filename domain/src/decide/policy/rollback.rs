@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::Id;
 use crate::command::{Rejected, RejectedCode};
 use crate::policy::{Effects, is_there};
 use crate::rows::{Delegation, Group, Policy, Reference, Revision, Row};
 use crate::spec::{Key, Kind};
 use crate::state::{IndexKey, State, Table, decoded};
-use crate::{Feature, Id};
 
 /// The revision that a transaction returns to.
 pub(crate) struct Rollback {
@@ -57,18 +57,12 @@ impl Rollback {
         Some(references)
     }
 
-    /// Returns true if this very group was a list then.
-    pub fn has_list(&self, group: &Group) -> bool {
-        self.then.find::<Group>(IndexKey::name(&group.display_name)).is_some_and(|list| list.id == group.id)
-    }
-
     /// The users of a list; none if it did not exist then.
     pub fn list(&self, now: &State, name: &str) -> Option<Vec<Reference>> {
         let (then, current) = (self.then.listed_group(name)?, now.listed_group(name));
         let stored_name = if then.is_local { then.display_name.clone() } else { name.to_owned() };
         let mut users = self.references(now, &stored_name, (then, current.clone()), |group: Group| group.users);
         // A name that a member has given up since goes on denying whoever has it now.
-        let current = current.filter(|_| now.supports(Feature::NameHandover));
         let renamed = current.into_iter().flat_map(|it| it.users).filter(|it| !it.former_names.is_empty());
         let renamed = BTreeMap::from_iter(renamed.map(|it| (it.id, it)));
         for listed in &mut users {

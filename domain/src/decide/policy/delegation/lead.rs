@@ -17,7 +17,7 @@ use crate::rows::{Policy, Segment, SegmentGroup, WebApplication};
 use crate::scope::Scope;
 use crate::spec::{self, Action, Key, Kind, Object};
 use crate::state::{IndexKey, Table};
-use crate::{Feature, Id, Permission, Rejected, RejectedCode, State};
+use crate::{Id, Permission, Rejected, RejectedCode, State};
 
 /// A lead's transaction that has begun.
 pub(crate) struct Transaction {
@@ -66,7 +66,7 @@ impl Transaction {
             let moves = |it: &WebApplication| {
                 old.connector_groups != new.connector_groups || it.endpoint(&self.before) != it.endpoint(after)
             };
-            after.supports(Feature::LeadLimits) && published.get(&old.id()).is_some_and(|all| all.iter().any(moves))
+            published.get(&old.id()).is_some_and(|all| all.iter().any(moves))
         };
         let mut allotments = BTreeMap::new();
         let mut restrictions = BTreeMap::new();

@@ -23,7 +23,7 @@ use crate::rows::{ConnectorGroup, Delegation, Group, JoinRule, Reference, Segmen
 use crate::scope::Scope;
 use crate::segment::parse_network;
 use crate::state::{IndexKey, Shared, Table, Unnamed};
-use crate::{Event, Feature, Id, Rejected, RejectedCode, State, spec};
+use crate::{Event, Id, Rejected, RejectedCode, State, spec};
 use destinations::{DestinationSet, Destinations};
 
 pub(crate) fn put(draft: &mut Draft, new: &spec::Delegation, rollback: Option<&Rollback>) -> Result<(), Rejected> {
@@ -107,9 +107,6 @@ pub(crate) fn remove_leads(draft: &mut Draft) {
 /// When a lead gives up a name that the delegation does not have: an export may have it, and must not appoint its next
 /// holder.
 pub(crate) fn remember_name(draft: &mut Draft, id: Id, name: &str) {
-    if !draft.state.supports(Feature::Spellings) {
-        return;
-    }
     let mut rows: Vec<Delegation> = draft.state.sharing(&Shared::Named(id));
     rows.retain_mut(|row| {
         let directories = matching::Directories::of(draft.state);
@@ -148,7 +145,7 @@ fn leads(earlier: &State, state: &State, new: &spec::Delegation) -> Result<Vec<R
             }
         };
         leads.push(match before {
-            Some(before) => reference::respelt(state, before, &name),
+            Some(before) => reference::respelt(before, &name),
             None => Reference { kind, id: Some(id), name, ..Reference::default() },
         });
     }

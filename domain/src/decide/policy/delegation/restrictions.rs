@@ -11,7 +11,7 @@ use super::destinations::{DestinationSet, Destinations};
 use crate::name::{Host, is_private};
 use crate::policy::{DeniedHosts, Effects};
 use crate::rows::{Delegation, Policy, PolicyMode, PortRange, Segment};
-use crate::{Feature, Id, State};
+use crate::{Id, State};
 
 /// What administrators' policies and segments mean for the leads of one delegation.
 #[derive(Default)]
@@ -52,9 +52,7 @@ impl Restrictions {
             };
             let forbids = template["effect"] == "forbid" && template["action"]["entity"]["id"] != "egress";
             found.denies_host |= forbids && tests_host(&template["conditions"], &allotted);
-            if state.supports(Feature::AliasDenies) {
-                denied_hosts.extend(&DeniedHosts::of(&template));
-            }
+            denied_hosts.extend(&DeniedHosts::of(&template));
             let effects = Effects::of_json(&template);
             for (at, place) in policy.references.iter().enumerate().filter(|(_, it)| it.kind.starts_with("Segment")) {
                 if !effects.admits(at) {

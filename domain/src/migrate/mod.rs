@@ -1,0 +1,60 @@
+//! Converts what earlier cluster versions stored. Each `version_N` module has the step that leads to that version.
+//!
+//! **Invariant:** no step gives anybody access, or creates an object with an ID. So the IDs in a migrated state do not
+//! depend on where in the journal the migration's events are.
+//! **Invariant:** a migration is never refused.
+
+mod layout_1;
+pub(crate) mod revisions;
+#[cfg(test)]
+mod tests;
+mod version_2;
+mod version_4;
+mod version_5;
+
+use crate::command::DecodeError;
+use crate::decide::policy::revision;
+use crate::decide::{Draft, VERSION};
+use crate::rows::Cluster;
+use crate::{Actor, Changes, Command, Event, State};
+
+/// Decodes a command from the log or a backup of any release.
+///
+/// **Errors** as for [`Command::decode`].
+pub fn stored_command(bytes: &[u8]) -> Result<Command, DecodeError> {
+    match bytes.split_first() {
+        Some((&layout_1::FIRST_BYTE, rest)) => layout_1::decode(rest).ok_or(DecodeError::Malformed),
+        _ => Command::decode(bytes),
+    }
+}
+
+impl State {
+    /// This state at the newest cluster version. Its position counts the migration's events, which are in no journal.
+    pub fn migrated(&self) -> Self {
+        let mut state = self.clone();
+        if self.version() < VERSION
+            && let Some(cluster) = self.cluster()
+        {
+            raise(&mut Draft::by(&mut state, &mut Changes::default(), 0, 0, Actor::BROKER), cluster, VERSION);
+        }
+        state
+    }
+}
+
+/// Takes the rows from the version in `cluster` to `version`, which is one that this build runs.
+pub(crate) fn raise(draft: &mut Draft, cluster: Cluster, version: u32) {
+    let before = cluster.version;
+    let version_1_until = if before < 2 { Some(draft.state.position()) } else { cluster.version_1_until };
+    draft.emit(Event::ClusterPut(Cluster { version, version_1_until, ..cluster }));
+    if before < 2 {
+        version_2::mend_references(draft);
+    }
+    if before < 4 {
+        version_4::migrate(draft);
+    }
+    if before < 5 {
+        version_5::list_members(draft);
+        // Verdicts have changed, and readers of earlier revisions need to know who wrote them.
+        revision::record(draft, &format!("rules version {version}"), before);
+    }
+}

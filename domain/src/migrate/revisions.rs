@@ -1,0 +1,50 @@
+//! Reads the revisions that earlier versions wrote, for [`State::at_revision`].
+//!
+//! **Invariant:** a rollback never changes the members of an existing group that the revision did not list.
+
+use super::version_4;
+use crate::decide::Draft;
+use crate::rows::{Group, Replaced, Revision};
+use crate::state::{Table, decoded};
+use crate::{Actor, Changes, State};
+
+/// Returns false if the revisions of a version lack the members of the local directory's groups.
+pub(crate) fn has_all_lists(version: u32) -> bool {
+    version >= 5
+}
+
+/// In the state of an earlier revision, a deleted local group appears as a list, back to its creation, of which there is
+/// no revision. Returns false for other rows. `next` is the revision after the earlier one.
+pub(crate) fn undo_deleted(earlier: &mut State, replaced: &Replaced, next: &Revision) -> bool {
+    let mut group: Group = decoded(&replaced.row);
+    if !group.is_local {
+        return false;
+    }
+    if group.created_ms > next.time_ms {
+        earlier.put_stored(Table::Group, &group.id().key(), None);
+        return true;
+    }
+    let users = match replaced.deleted {
+        true => Some(std::mem::take(&mut group.users)),
+        false => earlier.by_id::<Group>(group.id()).map(|list| list.users),
+    };
+    if let Some(users) = users {
+        earlier.put(&Group { directory: None, is_local: false, role: 0, users, ..group });
+    }
+    true
+}
+
+/// Converts a state whose configuration was taken back to a revision of `version`.
+pub(crate) fn migrate(earlier: &mut State, version: u32) {
+    if !has_all_lists(version) {
+        // A list here is from the time of the migration. Without it, the group is not a configuration object.
+        for group in Vec::from_iter(earlier.listed_groups().filter(|group| group.is_local)) {
+            earlier.put(&Group { is_kept: false, users: Vec::new(), former_users: Vec::new(), ..group });
+        }
+    }
+    if version < 4 {
+        let position = earlier.meta.position;
+        version_4::cover_namesakes(&mut Draft::by(earlier, &mut Changes::default(), 0, 0, Actor::BROKER));
+        earlier.meta.position = position;
+    }
+}
