@@ -13,7 +13,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let descriptors = protox::compile(&files, [Path::new("proto")])?;
     let mut config = tonic_prost_build::configure().codec_path("crate::codec::Protobuf");
     // Fields that are forwarded without being decoded are `Bytes`, which avoids copying them.
-    for field in ["Batch.commands", "Entry.normal", "ProposeRequest.command"] {
+    for field in ["Batch.parts", "Entry.normal", "ProposeRequest.command"] {
         config = config.bytes(format!(".selvedge.peer.v1.{field}"));
     }
     // A client's status includes it.

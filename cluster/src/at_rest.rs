@@ -56,7 +56,7 @@ pub(crate) fn wait_written(dir: &Path) {
 }
 
 /// Index of the last entry in the stored state.
-pub(crate) fn written(dir: &Path) -> Option<u64> {
+fn written(dir: &Path) -> Option<u64> {
     let meta = inspect::state(dir, &[]).ok()?.meta?;
     wire::StateMeta::decode(&*meta).ok()?.last_applied.map(|id| id.index)
 }

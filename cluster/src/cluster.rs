@@ -28,7 +28,9 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::Request;
 
+use crate::blocking::Worker;
 use crate::config::Options;
+use crate::conversion::{self, Conversion};
 use crate::core::Core;
 use crate::error::{Error, Fatal, ProposeError};
 use crate::health::disks::Disks;
@@ -54,13 +56,15 @@ use crate::peers::transport::Listener;
 use crate::published::{HashesAt, Published, ToEnforce};
 use crate::raft::log_store::LogStore;
 use crate::raft::machine::Machine;
-use crate::raft::network::{MESSAGE_BYTES_MAX, Network};
+use crate::raft::network::{MESSAGE_BYTES_MAX, Network, RAFT_MESSAGE_BYTES_MAX};
 use crate::raft::service::RaftService;
 use crate::raft::snapshot::{self, SnapshotHead, Snapshots};
 use crate::raft::types::seeded;
 use crate::restore;
-use crate::writes::leader::{self, QUEUE_COMMANDS_MAX, Shares};
+use crate::time::stamp;
+use crate::writes::leader;
 use crate::writes::propose::Done;
+use crate::writes::queue::{Pending, QUEUE_COMMANDS_MAX, Shares};
 use crate::writes::trial::IfRejected;
 
 const SNAPSHOT_DIR: &str = "snapshots";
@@ -420,6 +424,11 @@ impl Cluster {
         trouble::all(&self.core)
     }
 
+    /// Returns true while this broker holds what a release before 0.6.0 stored. Its state may lack committed changes.
+    pub fn is_unconverted(&self) -> bool {
+        self.core.conversion.is_pending()
+    }
+
     /// This broker's node ID.
     pub fn node(&self) -> u64 {
         self.core.node
@@ -519,14 +528,32 @@ async fn start(
     let node = options.dir.node_id();
     let blocking = options.blocking.clone();
     let log = blocking.open_log(log).await.map_err(Error::State)??;
-    let store = blocking.run(move || Ok(StateStore::open(state))).await.map_err(Error::State)??;
-    let (log, store) = (LogStore::new(log, blocking.clone()), Arc::new(store));
+    let (own_log, dir, is_on_trial) = (log.clone(), options.dir.clone(), options.is_on_trial);
+    let open = move || {
+        let store = StateStore::open_with_stored_tail(state)?;
+        Conversion::find(&own_log, &store, dir.path(), is_on_trial).map(|found| (Arc::new(store), Arc::new(found)))
+    };
+    let (store, conversion) = blocking.run(move || Ok(open())).await.map_err(Error::State)??;
+    let log = LogStore::new(log, blocking.clone(), conversion.clone());
     let fatal = watch::Sender::new(None);
-    let acquaintances =
-        Acquaintances::new(node, log.log().clone(), options.dir.was_copy(), options.clock.clone(), fatal.clone());
+    let acquaintances = Acquaintances::new(
+        node,
+        log.log().clone(),
+        options.dir.was_copy(),
+        options.clock.clone(),
+        fatal.clone(),
+        conversion.clone(),
+    );
     let (published, mut to_enforce) = Published::new(options.clock.clone());
     let snapshot_dir = options.dir.path().join(SNAPSHOT_DIR);
-    let machine = Machine::open(store.clone(), snapshot_dir, published.clone(), blocking.clone(), fatal.clone());
+    let machine = Machine::open(
+        store.clone(),
+        snapshot_dir,
+        published.clone(),
+        blocking.clone(),
+        fatal.clone(),
+        conversion.clone(),
+    );
     // A fatal error is more specific.
     let or_fatal = |error| fatal.borrow().clone().map_or(error, Error::Fatal);
     let machine = machine.await.map_err(|error| or_fatal(Error::State(error)))?;
@@ -569,6 +596,8 @@ async fn start(
         leap,
         clock: options.clock.clone(),
         blocking,
+        rules: options.rules.clone(),
+        conversion,
         raft,
         acquaintances,
         room,
@@ -602,7 +631,8 @@ async fn start(
         dir: options.dir.clone(),
     });
     let listener = options.transport.listen().await.map_err(Error::Socket)?;
-    spawn(&core, options, listener, snapshots, (applied, to_enforce), queued);
+    let decider = core.blocking.worker("selvedge-decide").map_err(Error::State)?;
+    spawn(&core, options, listener, snapshots, (applied, to_enforce), (queued, decider));
     Ok(core)
 }
 
@@ -639,11 +669,12 @@ fn spawn(
     listener: Box<dyn Listener>,
     snapshots: Snapshots,
     (applied, to_enforce): (Option<ToEnforce>, mpsc::Receiver<ToEnforce>),
-    queued: mpsc::Receiver<leader::Pending>,
+    (queued, decider): (mpsc::Receiver<Pending>, Worker),
 ) {
     let raft = RaftService { core: core.clone(), snapshots };
-    let raft =
-        RaftServer::new(raft).max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX);
+    let raft = RaftServer::new(raft)
+        .max_decoding_message_size(RAFT_MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(RAFT_MESSAGE_BYTES_MAX);
     let peer = PeerServer::new(PeerService(core.clone()))
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
@@ -665,8 +696,9 @@ fn spawn(
         Job::vital("peer-listener", listen::serve(listener, services, core.stop.clone())),
         Job::vital("enforcement", enforce::run(core.clone(), options.enforcer, applied, to_enforce)),
         Job::vital("enforcement-reports", reports::report(core.clone())),
-        Job::vital("proposals", leader::batch(core.clone(), queued)),
-        Job::vital("cluster-time", leader::keep_time(core.clone())),
+        Job::vital("proposals", leader::run(core.clone(), queued, decider)),
+        Job::vital("conversion", conversion::run(core.clone())),
+        Job::vital("cluster-time", stamp::keep_time(core.clone())),
         Job::vital("lease", read::keep_lease(core.clone())),
         Job::vital("peer-greetings", acquaintance::keep(core.clone())),
         Job::vital("disk-space", watchdog::watch_room(core.clone())),

@@ -16,6 +16,7 @@ use crate::lease::enforce::Enforcer;
 use crate::peers::dial::DialOverride;
 use crate::peers::transport::Transport;
 use crate::time::clock::Clock;
+use crate::writes::rules::Rules;
 
 /// How far apart the brokers are.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -141,6 +142,10 @@ pub struct Options {
     pub seed: Option<u64>,
     /// Where blocking work runs: [`Blocking::Threads`].
     pub blocking: Blocking,
+    /// Decides commands: [`crate::OwnRules`].
+    pub rules: Arc<dyn Rules>,
+    /// True while an update is tried, and the previous release must still be able to start on this directory.
+    pub is_on_trial: bool,
     /// Re-evaluates sessions that a change affects.
     pub enforcer: Arc<dyn Enforcer>,
     /// Addresses of brokers that are not in the state yet.

@@ -19,8 +19,10 @@ use tokio_util::task::TaskTracker;
 
 use crate::blocking::Blocking;
 use crate::config::{LogLimits, Preset};
+use crate::conversion::Conversion;
 use crate::error::{Error, Fatal};
 use crate::health::disks::Disks;
+use crate::lease::holders::Holders;
 use crate::lease::read::Rounds;
 use crate::lease::{Lease, surely_over_ms};
 use crate::membership::autopilot::AutopilotChange;
@@ -32,9 +34,11 @@ use crate::raft::log_store::LogStore;
 use crate::raft::network::MESSAGE_BYTES_MAX;
 use crate::raft::types::{Raft, TypeConfig};
 use crate::time::clock::Clock;
-use crate::writes::leader::{Holders, PeerClocks, Pending, Shares};
+use crate::time::stamp::PeerClocks;
 use crate::writes::propose::Sessions;
 use crate::writes::propose_stream::Streams;
+use crate::writes::queue::{Pending, Shares};
+use crate::writes::rules::Rules;
 
 pub(crate) struct Core {
     pub(crate) node: u64,
@@ -47,6 +51,8 @@ pub(crate) struct Core {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) leap: crate::time::leap::Leap,
     pub(crate) blocking: Blocking,
+    pub(crate) rules: Arc<dyn Rules>,
+    pub(crate) conversion: Arc<Conversion>,
     pub(crate) raft: Raft,
     pub(crate) acquaintances: Acquaintances,
     /// The disks, if the stores use any.
@@ -105,8 +111,9 @@ impl Core {
         self.raft.metrics().borrow_watched().clone()
     }
 
+    /// A conversion leaves node 0 as the leader, which does not exist.
     pub(crate) fn leader(&self) -> Option<u64> {
-        self.raft.server_metrics().borrow_watched().current_leader
+        self.raft.server_metrics().borrow_watched().current_leader.filter(|node| *node != 0)
     }
 
     pub(crate) fn leads(&self) -> bool {

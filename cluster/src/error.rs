@@ -184,7 +184,7 @@ pub enum Fatal {
     /// An administrator permanently removed this broker from the cluster.
     #[error("this broker was removed from the cluster")]
     Removed,
-    /// A committed command needs a newer build than this one.
+    /// A committed entry needs a newer build than this one.
     #[error("the log needs a newer build: {what}; this build supports cluster versions up to {known}")]
     Newer {
         /// What needs it.
@@ -198,17 +198,20 @@ pub enum Fatal {
         /// The last change of the failed attempt.
         index: u64,
     },
-    /// Applying a committed entry panicked. It does so on every broker of this build, and after every restart.
-    #[error(
-        "applying log entry {index} panicked ({panic}): install a build that fixes this, or stop all brokers and run \
-         `selvedge cluster recover`, which leaves the command out"
-    )]
-    Panicked {
+    /// The leader did not finish deciding a batch of commands.
+    #[error("deciding a change did not finish within {} s, and held up all others", crate::DECIDE_TIMEOUT.as_secs())]
+    Deciding,
+    /// A committed entry does not give this broker the leader's state.
+    #[error("log entry {index} cannot be applied to this broker's state: {why}")]
+    Misfit {
         /// Index of the entry.
         index: u64,
-        /// The message of the panic.
-        panic: String,
+        /// What went wrong.
+        why: selvedge_domain::entry::Error,
     },
+    /// What a release before 0.6.0 stored cannot be converted now. Nothing was changed.
+    #[error("{0}")]
+    Unconverted(String),
     /// A job without which the broker cannot work has failed.
     #[error(transparent)]
     Job(jobs::Failure),
@@ -219,11 +222,12 @@ impl Fatal {
     pub fn code(&self) -> &'static str {
         match self {
             Self::Raft(_) => "SE0101",
-            Self::StateDiffers { .. } => "SE0102",
+            Self::StateDiffers { .. } | Self::Misfit { .. } => "SE0102",
             Self::Enforcing { .. } => "SE0103",
             Self::Removed => "SE0104",
             Self::Newer { .. } => "SE0105",
-            Self::Panicked { .. } => "SE0107",
+            Self::Deciding => "SE0107",
+            Self::Unconverted(_) => crate::conversion::CODE,
             Self::NoSpace(_) => "SE0111",
             Self::DiskStalled { .. } => "SE0112",
             Self::ReadOnly(_) => "SE0115",

@@ -1,13 +1,13 @@
-//! Consensus: the replicated log of commands, read and written through any broker; membership; freshness leases.
+//! Consensus: the replicated log of results, read and written through any broker; membership; freshness leases.
 //!
 //! **Invariant:** a command is reported as done only once it is durable on a quorum; the reply also waits, for a
 //! limited time, until this broker has applied it.
 //! **Invariant:** only this crate names the consensus library, and none of that library's layouts reaches disk or wire.
 //! **Invariant:** a call between brokers comes from the node that its certificate names, in the same cluster and epoch.
-//! **Invariant:** a command that panics in its trial is not proposed. Nor is one that exceeds the CPU budget, unless
-//! it only takes access away or finalises an upgrade, because those cannot be split (`trial`). Only recovery leaves a
-//! committed command out (`restore::left_out`).
-//! **Invariant:** leases, like votes and heartbeats, share no connection with entries or snapshots (`dial`).
+//! **Invariant:** only the leader decides (`writes`). Every broker, the leader too, only applies its results (`raft::machine`).
+//! **Invariant:** a command that panics or changes too much is refused. So is one that exceeds the CPU budget in its trial,
+//! unless it only takes access away or finalises an upgrade, because those cannot be split (`writes::rules`).
+//! **Invariant:** leases, like votes and heartbeats, share no connection with entries or snapshots (`peers::dial`).
 //! **Invariant:** what a restore cannot replay still counts as evidence of revocations (`restore::replay`).
 //!
 //! This crate does not know what sessions are or what commands mean; `selvedge_domain` does.
@@ -17,6 +17,7 @@ pub mod at_rest;
 mod blocking;
 mod cluster;
 mod config;
+mod conversion;
 mod core;
 mod error;
 mod health;
@@ -36,6 +37,7 @@ mod writes;
 pub use blocking::Blocking;
 pub use cluster::Cluster;
 pub use config::{LogLimits, Options, Preset};
+pub use conversion::{NOT_BY_UPDATE, SNAPSHOT_BEFORE};
 pub use error::{Error, Fatal, ProposeError};
 pub use health::disks::DISK_STALL_LIMIT_DEFAULT;
 pub use health::status::{Member, Status};
@@ -51,13 +53,14 @@ pub use peers::dial::{DialOverride, PeerChannel, Stamp, broker_id, node_of, tran
 pub use peers::listen::{Caller, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX};
 pub use peers::transport::{Handshake, Link, Listener, Steps, Stream, Tls, Transport};
 pub use published::HashesAt;
-pub use raft::network::MESSAGE_BYTES_MAX;
+pub use raft::network::RAFT_MESSAGE_BYTES_MAX;
 pub use raft::snapshot::{SnapshotHead, save_at_rest};
 pub use restore::piece;
 pub use time::clock::{Clock, ShiftedClock, SystemClock};
 pub use time::skew::Skew;
-pub use writes::leader::ENTRIES_IN_FLIGHT_MAX;
+pub use writes::leader::{DECIDE_TIMEOUT, ENTRIES_IN_FLIGHT_MAX};
 pub use writes::propose::{Done, PROPOSAL_TIMEOUT};
+pub use writes::rules::{OwnRules, Rules};
 
 /// The stores behind the consensus library's traits, for that library's own test suite.
 #[doc(hidden)]
@@ -88,8 +91,9 @@ pub mod store {
             published,
             crate::Blocking::Threads,
             tokio::sync::watch::Sender::new(None),
+            Arc::default(),
         )
         .await?;
-        Ok((LogStore::new(log, crate::Blocking::Threads), machine))
+        Ok((LogStore::new(log, crate::Blocking::Threads, Arc::default()), machine))
     }
 }

@@ -12,8 +12,14 @@ pub const PROPOSALS_TOTAL: &str = "selvedge_cluster_proposals_total";
 pub const PROPOSAL_SECONDS: &str = "selvedge_cluster_proposal_seconds";
 /// CPU time of the trial of a command.
 pub const TRIAL_SECONDS: &str = "selvedge_cluster_trial_seconds";
-/// Commands refused after their trial, by `reason` (`slow`, `panic`).
+/// Commands refused in their trial or by this leader, by `reason` (`slow`, `large`, `panic`).
 pub const TRIALS_REFUSED_TOTAL: &str = "selvedge_cluster_trials_refused_total";
+/// Time that this leader took to decide the commands of one entry.
+pub const DECIDE_SECONDS: &str = "selvedge_cluster_decide_seconds";
+/// Size of the entries that this leader wrote.
+pub const ENTRY_BYTES: &str = "selvedge_cluster_entry_bytes";
+/// Entries that changed nothing, because they were decided on another state.
+pub const VOID_ENTRIES_TOTAL: &str = "selvedge_cluster_void_entries_total";
 /// Commands per entry.
 pub const ENTRY_COMMANDS: &str = "selvedge_cluster_entry_commands";
 /// Commands waiting on the leader to be put into an entry.
@@ -94,7 +100,15 @@ pub fn describe() {
     describe_counter!(PROPOSALS_TOTAL, "commands proposed on this broker, by outcome");
     describe_histogram!(PROPOSAL_SECONDS, Unit::Seconds, "time from proposal to response");
     describe_histogram!(TRIAL_SECONDS, Unit::Seconds, "CPU time to try a command before it is proposed");
-    describe_counter!(TRIALS_REFUSED_TOTAL, "commands refused because their trial took too long or panicked");
+    describe_counter!(TRIALS_REFUSED_TOTAL, "commands refused because they take too long, change too much or panic");
+    describe_histogram!(
+        DECIDE_SECONDS,
+        Unit::Seconds,
+        "time that this leader took to decide the commands of one entry"
+    );
+    describe_histogram!(ENTRY_BYTES, Unit::Bytes, "size of the entries that this leader wrote");
+    describe_counter!(VOID_ENTRIES_TOTAL, "entries that changed nothing, because they were decided on another state");
+    metrics::counter!(VOID_ENTRIES_TOTAL).increment(0);
     describe_gauge!(DISK_SLOW, "1 while a disk of this broker is slow or stalled");
     describe_histogram!(ENTRY_COMMANDS, Unit::Count, "commands per entry");
     describe_gauge!(QUEUE_COMMANDS, Unit::Count, "commands waiting to be put into an entry");
@@ -146,7 +160,7 @@ pub fn describe() {
     for outcome in ["done", "refused", "unknown", "busy", "unavailable"] {
         metrics::counter!(PROPOSALS_TOTAL, "outcome" => outcome).increment(0);
     }
-    for reason in ["slow", "panic"] {
+    for reason in ["slow", "large", "panic"] {
         metrics::counter!(TRIALS_REFUSED_TOTAL, "reason" => reason).increment(0);
     }
     for outcome in ["renewed", "failed"] {

@@ -19,12 +19,8 @@ pub const fn is(_bug: &str) -> bool {
     false
 }
 
-/// Panics in a drain or a removal, for the bugs that need a command that panics, and in this crate's unit tests.
+/// Panics in a drain, for the scenarios that need a command that panics, and in this crate's unit tests.
 pub(crate) fn panic_in(command: &selvedge_domain::Command) {
-    let is_planted = match command.body {
-        selvedge_domain::Body::DrainBroker(_) => cfg!(test) || is("drains-panic"),
-        selvedge_domain::Body::RemoveBroker(_) => is("commands-are-not-tried"),
-        _ => false,
-    };
-    assert!(!is_planted, "a planted bug");
+    let is_drain = matches!(command.body, selvedge_domain::Body::DrainBroker(_));
+    assert!(!(is_drain && (cfg!(test) || is("drains-panic"))), "a planted bug");
 }

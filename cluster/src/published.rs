@@ -35,7 +35,7 @@ pub(crate) struct ToEnforce {
     pub(crate) index: u64,
     pub(crate) state: Arc<State>,
     pub(crate) events: Arc<Vec<Envelope>>,
-    /// The whole state was replaced, and the events that led to it are unknown.
+    /// What led to the state is unknown, as after a snapshot.
     pub(crate) replaced: bool,
 }
 
@@ -58,6 +58,7 @@ pub(crate) struct Published {
     to_enforce: mpsc::Sender<ToEnforce>,
     /// Since when applying has waited for room in the queue, boot clock in milliseconds; 0 while it does not wait.
     to_enforce_since_ms: AtomicU64,
+    void_entries: AtomicU64,
 }
 
 impl Published {
@@ -78,6 +79,7 @@ impl Published {
             hashes: Mutex::default(),
             to_enforce,
             to_enforce_since_ms: AtomicU64::new(0),
+            void_entries: AtomicU64::new(0),
         };
         (Arc::new(published), queue)
     }
@@ -109,6 +111,20 @@ impl Published {
             kept.drain(..excess);
         }
         self.publish(state, index + 1, events, false).await;
+    }
+
+    /// Counts an entry that was decided on another state. That is a bug in its leader.
+    pub(crate) fn note_void(&self, index: u64) {
+        tracing::error!(
+            index,
+            "a committed entry was decided on another state, and changes nothing; please report this"
+        );
+        ::metrics::counter!(crate::metrics::VOID_ENTRIES_TOTAL).increment(1);
+        self.void_entries.fetch_add(1, Ordering::AcqRel);
+    }
+
+    pub(crate) fn void_entries(&self) -> u64 {
+        self.void_entries.load(Ordering::Acquire)
     }
 
     /// Sets the membership of a loaded or installed state.
@@ -151,6 +167,8 @@ impl Published {
         if replaced || events.iter().any(|envelope| matches!(envelope.event, Some(Event::BrokerPut(_)))) {
             self.brokers.send_replace(());
         }
+        // An event that this build does not know may concern any session.
+        let replaced = replaced || events.iter().any(|envelope| envelope.event.is_none());
         let change = ToEnforce { index: next_index.saturating_sub(1), state, events, replaced };
         // The receiver is gone only while this broker is shutting down.
         if let Err(mpsc::error::TrySendError::Full(change)) = self.to_enforce.try_send(change) {

@@ -48,6 +48,7 @@ pub mod device;
 pub mod document;
 pub mod end_date;
 pub mod enrolled;
+pub mod entry;
 pub mod event;
 pub mod evidence;
 pub mod history;

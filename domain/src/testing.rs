@@ -7,6 +7,7 @@ use crate::command::{
     Actor, AddSecretKey, Apply, ApplyPut, Body, CaStep, ChangeCa, Command, CreateEnrolKey, Dedupe, Enrol, InitCluster,
     Outcome, PutBroker, PutDirectory, PutSealingKey, RejectedCode, SetPhoneKey, UserFields,
 };
+use crate::entry;
 use crate::id::Id;
 use crate::limits::LEASE_MS_DEFAULT;
 use crate::rows::{self, EnrolKind};
@@ -53,7 +54,7 @@ impl Replica {
 
     /// Applies a command of any broker, without the slow checks of [`Self::propose_with`].
     pub fn apply(&mut self, proposer: u64, actor: Actor, body: Body) -> Outcome {
-        self.state.apply(self.now_ms, &Command::new(actor, proposer, None, body), &mut self.changes)
+        self.replicate(&Command::new(actor, proposer, None, body))
     }
 
     pub fn propose(&mut self, actor: Actor, body: Body) -> Outcome {
@@ -64,11 +65,29 @@ impl Replica {
     pub fn propose_with(&mut self, actor: Actor, body: Body, dedupe: Option<Dedupe>) -> Outcome {
         let command = Command::new(actor, NODE, dedupe, body);
         assert_eq!(Command::decode(&command.encode()), Ok(command.clone()));
-        let outcome = self.state.apply(self.now_ms, &command, &mut self.changes);
+        let outcome = self.replicate(&command);
         let loaded = State::load(self.state.meta(), self.state.all_rows()).expect("the rows form a valid state");
         assert_eq!(loaded.state_hash(), self.state.state_hash());
         assert!(loaded.adds_up(), "the hash matches the rows");
         assert!(loaded.is_same(&self.state), "the indexes match the rows");
+        outcome
+    }
+
+    /// Decides a command, and checks that its entry gives a second state the same rows, events and history.
+    pub fn replicate(&mut self, command: &Command) -> Outcome {
+        let mut follower = self.state.clone();
+        let mut decided = Changes::default();
+        let outcome = self.state.apply(self.now_ms, command, &mut decided);
+        let serial = follower.meta.entry.map_or(1, |name| name.serial + 1);
+        let name = entry::Name { term: 1, node: NODE, serial };
+        let entry = entry::encode(&follower, &mut self.state, decided.clone(), name);
+        let mut applied = Changes::default();
+        assert_eq!(follower.apply_entry(&entry, &mut applied), Ok(entry::Effect::Applied));
+        assert!(follower.is_same(&self.state) && follower.meta() == self.state.meta());
+        // The entry has only the last value of each row.
+        applied.rows.clone_from(&decided.rows);
+        assert_eq!(applied, decided);
+        self.changes.append(decided);
         outcome
     }
 

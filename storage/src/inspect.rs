@@ -134,6 +134,11 @@ pub fn state(path: &Path, tables: &[u8]) -> Result<StateAtRest, Error> {
     })
 }
 
+/// Reads the events that were written before a crash, but whose rows were not.
+pub fn stored_tail(path: &Path) -> Result<Vec<state::JournalRow>, Error> {
+    again(|| state::stored_tail(&*look_at_state(&path.join(dir::STATE_DIR))?))
+}
+
 /// Visits the records of the history, oldest first.
 pub fn history(path: &Path, visit: impl FnMut(u64, &[u8]) -> ControlFlow<()>) -> Result<(), Error> {
     let engine = again(|| look_at_state(&path.join(dir::STATE_DIR)))?;

@@ -70,6 +70,8 @@ impl SingleBroker {
             ),
             clock: clock.clone(),
             seed: None,
+            rules: selvedge_cluster::OwnRules::shared(),
+            is_on_trial: false,
             blocking: Blocking::Threads,
             enforcer: Arc::new(NothingToEnforce),
             seeds: BTreeMap::new(),

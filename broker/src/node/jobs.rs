@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use selvedge_broker_core::background;
 use selvedge_cluster::{Cluster, Preset};
-use selvedge_domain::Feature;
 use selvedge_domain::rows::BrokerRole;
 use selvedge_proto::jobs::{Job, Jobs};
 use tokio_util::sync::CancellationToken;
@@ -18,7 +17,7 @@ use crate::config::Valid;
 use crate::routing::Routing;
 use crate::secrets;
 use crate::web::{self, Context, alerts, backup, ca, login, notify, updates};
-use Need::{Issuer, Leader, Lease, Role, Version};
+use Need::{Issuer, Leader, Lease, Role};
 
 /// How often logins are confirmed with the preset `test`.
 const TEST_CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -33,8 +32,6 @@ enum Need {
     Issuer,
     Leader,
     Lease,
-    /// A cluster version that supports this feature.
-    Version(Feature),
 }
 
 impl Need {
@@ -43,7 +40,7 @@ impl Need {
         match self {
             Role(role) => roles.contains(&role),
             Issuer => context.issuer.is_some(),
-            Leader | Lease | Version(_) => true,
+            Leader | Lease => true,
         }
     }
 
@@ -52,7 +49,6 @@ impl Need {
             Role(_) | Issuer => true,
             Leader => cluster.leads(),
             Lease => cluster.lease().open(),
-            Version(feature) => cluster.state().supports(feature),
         }
     }
 }
@@ -138,11 +134,8 @@ fn table(
         (&[], Job::restarting("ca-expiry", jobs(), ca::measure_expiry)),
         (&[Issuer, Lease], Job::restarting("ca-rotation", jobs(), ca::drive)),
         (&[Leader, Lease], Job::restarting("rollouts", jobs(), updates::drive)),
-        (
-            &[Leader, Version(Feature::AvailabilityRecords)],
-            Job::restarting("availability-records", jobs(), alerts::record_availability),
-        ),
-        (&[Leader, Version(Feature::History)], access.on(background::handle())),
+        (&[Leader], Job::restarting("availability-records", jobs(), alerts::record_availability)),
+        (&[Leader], access.on(background::handle())),
         (&[WEB], sign_ins.ending_itself()),
         (&[WEB], Job::restarting("client-packages", context.clone(), Context::announce_packages)),
         (&[WEB], Job::restarting("release-mirror", jobs(), web::mirror_releases)),

@@ -19,7 +19,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use metrics_exporter_prometheus::PrometheusHandle;
-use selvedge_cluster::{Blocking, Clock, Cluster, LogLimits, Options, SystemClock, Tls};
+use selvedge_cluster::{Blocking, Clock, Cluster, LogLimits, Options, OwnRules, SystemClock, Tls};
 use selvedge_domain::command::PutBroker;
 use selvedge_domain::limits::LEASE_MS_MAX;
 use selvedge_domain::rows::BrokerRole;
@@ -28,6 +28,7 @@ use selvedge_proto::jobs::{Job, Jobs};
 use selvedge_proto::tls::{self, Identity, NotBefore, Renewable, TimeSource};
 use selvedge_storage::DataDir;
 use selvedge_storage::audit::{Journal, StreamId};
+use selvedge_update::{Role, Updater};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -255,11 +256,7 @@ impl Broker {
         log.set_retention(config.audit);
         let copies = Copies::open(log.journal().root());
 
-        let offline_file = config.node_dir().join("offline.json");
-        // A copy may lack revocations, and root's orders.
-        if dir.was_copy() && std::fs::remove_file(&offline_file).is_ok() {
-            tracing::warn!("the data directory is a copy: no offline access until this broker has had a lease");
-        }
+        let was_copy = dir.was_copy();
 
         let (raft, raft_end) = raft_runtime()?;
         let not_before = NotBefore::deferred();
@@ -278,6 +275,8 @@ impl Broker {
             clock,
             seed: None,
             blocking: Blocking::Threads,
+            rules: OwnRules::shared(),
+            is_on_trial: Updater::new(Role::Broker, &config.data_dir).is_installing(),
             enforcer: Arc::new(hook.clone()),
             seeds: home.seeds.iter().map(|seed| (seed.node, seed.peer.clone())).collect(),
             look_at: config.peer_seeds.clone(),
@@ -293,6 +292,11 @@ impl Broker {
         })
         .await?;
         let _ = time.cluster.set(cluster.clone());
+        let offline_file = config.node_dir().join("offline.json");
+        // A copy may lack revocations, and root's orders. An unconverted broker has not applied the end of its log.
+        if (was_copy || cluster.is_unconverted()) && std::fs::remove_file(&offline_file).is_ok() {
+            tracing::warn!("the state may be incomplete: no offline access until this broker has had a lease");
+        }
         cluster.set_disk_stall_limit(Duration::from_secs(config.disk_stall_limit_s.into()));
         cluster.watch_disk(log.journal().sync_times(), log.journal().root().to_owned());
         let runner = cluster.jobs().group(&stop, &TaskTracker::new());

@@ -72,7 +72,7 @@ pub struct Restored {
     pub survivors: Vec<Survivor>,
     /// The revocations found beyond the state.
     pub beyond: Beyond,
-    /// Commands in the survivors' log that were not applied, because they panic.
+    /// Commands of an earlier release in the survivors' log that cannot be replayed.
     pub left_out: Vec<LeftOut>,
     /// Cluster time of the state that the epoch began from, in milliseconds.
     pub time_ms: u64,

@@ -104,6 +104,8 @@ async fn start(testbed: &Testbed, node: u64, boot: u64) -> Result<Cluster, Box<d
         transport: Arc::new(SimNetwork { testbed: testbed.clone(), node }),
         clock: Arc::new(machine.clock.clone()),
         seed: Some(seed),
+        rules: selvedge_cluster::OwnRules::shared(),
+        is_on_trial: false,
         blocking: Blocking::Inline(Arc::new(move |driver| drop(selvedge_proto::spawn(drive(driver, sync.clone()))))),
         enforcer: Arc::new(Noting {
             testbed: testbed.clone(),

@@ -135,9 +135,7 @@ impl Core {
     /// Returns true if this broker's disk is slow, and another broker's is known to be faster.
     pub(crate) fn has_faster_disk(&self, node: u64) -> bool {
         let Some(slow) = self.disks.slow() else { return false };
-        // An older build does not say whether it can write, and exits after a short stall.
-        self.reported_by(node, |it| it.synced_ms_ago.is_some()) == Some(true)
-            && self.condition_of(node).is_some_and(|theirs| theirs < Condition::of(Some(slow.sync_ms), false))
+        self.condition_of(node).is_some_and(|theirs| theirs < Condition::of(Some(slow.sync_ms), false))
     }
 
     /// The voter that should lead instead of this broker, because it can write better.
@@ -168,8 +166,7 @@ impl Core {
     fn condition_of(&self, node: u64) -> Option<Condition> {
         let since_ms = self.disks.slow().map_or(0, |slow| slow.since_ms.saturating_sub(PROOF_LEAD_MS));
         let judge = |it: &Reported| {
-            // Older builds do not say.
-            let has_synced = it.synced_ms_ago.is_none_or(|ago_ms| it.heard_ms.saturating_sub(ago_ms) >= since_ms);
+            let has_synced = it.heard_ms.saturating_sub(it.synced_ms_ago) >= since_ms;
             has_synced.then(|| Condition::of(it.sync_ms(), it.no_room))
         };
         self.reported_by(node, judge).flatten()

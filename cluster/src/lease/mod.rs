@@ -4,6 +4,7 @@
 //! for a state that is enforced up to what a quorum knew at the time of asking.
 
 pub(crate) mod enforce;
+pub(crate) mod holders;
 pub(crate) mod read;
 
 use std::sync::Arc;

@@ -17,7 +17,7 @@ use openraft::errors::{ClientWriteError, ForwardToLeader, RaftError};
 use openraft::raft::Precondition;
 use openraft::{ChangeMembers, EmptyNode, RaftMetrics};
 use selvedge_domain::rows::{Broker, BrokerRole};
-use selvedge_domain::{Asker, Credential, Feature, Permission, Rejected, RejectedCode, State};
+use selvedge_domain::{Asker, Credential, Permission, Rejected, RejectedCode, State};
 use selvedge_proto::peer as wire;
 use selvedge_proto::peer::change_request::Change;
 use tokio::time::Instant;
@@ -195,9 +195,7 @@ async fn attempt(core: &Arc<Core>, state: &State, change: &Change) -> Attempt {
         }
         Change::Demote(node) => {
             let rest = BTreeSet::from_iter(membership.voter_ids().filter(|voter| voter != node));
-            if !state.supports(Feature::Demotion) {
-                Attempt::Failed("a demotion requires cluster version 5".to_owned())
-            } else if !is_voter(*node) {
+            if !is_voter(*node) {
                 Attempt::Done
             } else if rest.is_empty() {
                 Attempt::Failed("the last voter cannot be demoted".to_owned())

@@ -97,7 +97,7 @@ impl Purpose {
     /// again, so it gets more time after each stall.
     fn patience(self, stalls: u32) -> Duration {
         match self {
-            // Older builds send no progress frames, and these can be many megabytes.
+            // These can be many megabytes.
             Self::Snapshot | Self::BulkTunnel => TRANSFER_SILENCE_MAX,
             _ if self.has_transfers() => (Duration::from_secs(4) * (1 << stalls.min(3))).min(TRANSFER_SILENCE_MAX),
             _ => SILENCE_MAX,

@@ -75,18 +75,14 @@ async fn report_to(core: Arc<Core>, node: u64, stop: tokio_util::sync::Cancellat
             version: own.version,
             build: own.name,
             troubles: trouble::own(&core).into_iter().map(|cause| wire::Trouble { cause: Some(cause) }).collect(),
-            synced_ms_ago: Some(core.disks.synced_ms_ago()),
+            synced_ms_ago: core.disks.synced_ms_ago(),
             no_lease: !core.lease.open(),
         });
         request.set_timeout(REPORT_TIMEOUT);
         tokio::select! {
             () = stop.cancelled() => return,
             sent = client.report(request) => match sent {
-                Ok(reply) => {
-                    if let Some(bytes) = reply.into_inner().received_bytes {
-                        core.dialer.links().to(node).note_delivered(bytes);
-                    }
-                }
+                Ok(reply) => core.dialer.links().to(node).note_delivered(reply.into_inner().received_bytes),
                 Err(status) => tracing::debug!(node, %status, "report not delivered"),
             },
         }
@@ -123,7 +119,7 @@ pub(crate) struct Reported {
     pub(crate) no_lease: bool,
     pub(crate) build: Build,
     pub(crate) troubles: Vec<Cause>,
-    pub(crate) synced_ms_ago: Option<u64>,
+    pub(crate) synced_ms_ago: u64,
     /// When the last report arrived, boot clock in milliseconds.
     pub(crate) heard_ms: u64,
 }
@@ -156,7 +152,7 @@ impl Reports {
         ours: impl Fn(u64) -> Option<HashesAt>,
     ) -> bool {
         let reported = self.nodes.entry(node).or_default();
-        reported.build = Build::reported(report.version, report.build);
+        reported.build = Build { version: report.version, name: report.build };
         reported.heard_ms = now_ms;
         reported.no_room = report.no_room;
         reported.no_lease = report.no_lease;

@@ -21,8 +21,8 @@ use crate::lease::read::{Mode, NoReadIndex, Read};
 use crate::membership::{self, Attempt};
 use crate::peers::listen::Caller;
 use crate::raft::convert;
-use crate::writes::leader::{Answer, BUSY_RETRY_AFTER_MS};
 use crate::writes::propose_stream;
+use crate::writes::queue::{Answer, BUSY_RETRY_AFTER_MS};
 
 /// Timeout of a linearizable read.
 const READ_WAIT: Duration = Duration::from_secs(5);
@@ -107,7 +107,7 @@ impl peer_server::Peer for PeerService {
             return Err(Status::invalid_argument("the report is malformed"));
         }
         crate::peers::reports::take_report(&self.0, caller.node, report);
-        let received_bytes = Some(self.0.dialer.links().to(caller.node).received_bytes());
+        let received_bytes = self.0.dialer.links().to(caller.node).received_bytes();
         Ok(Response::new(wire::ReportReply { received_bytes }))
     }
 
@@ -185,9 +185,9 @@ impl peer_server::Peer for PeerService {
         let wire::JoinRequest { address, version } = request.into_inner();
         use wire::change_reply::Result as Reply;
         let in_force = self.0.published.state().version();
-        if version.max(1) < in_force {
+        if version < in_force {
             // It would stop as soon as it had caught up.
-            let newer = Fatal::Newer { what: format!("cluster version {in_force}"), known: version.max(1) };
+            let newer = Fatal::Newer { what: format!("cluster version {in_force}"), known: version };
             let reply = Reply::Failed(Error::Fatal(newer).to_string());
             return Ok(Response::new(wire::ChangeReply { result: Some(reply) }));
         }

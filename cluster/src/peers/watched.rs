@@ -4,7 +4,7 @@
 //! every large transfer. Instead, any byte from the other side counts, and a side that is receiving a long message sends
 //! a progress frame a few times a second.
 //!
-//! **Source** RFC 9113, section 5.5: frames of an unknown type are ignored, so older builds accept them.
+//! **Source** RFC 9113, section 5.5: frames of an unknown type are ignored.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;

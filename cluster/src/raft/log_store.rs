@@ -3,6 +3,7 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
+use std::sync::Arc;
 
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
@@ -10,24 +11,26 @@ use selvedge_storage::log::{Done, Log};
 use tokio::sync::oneshot;
 
 use crate::blocking::Blocking;
+use crate::conversion::Conversion;
 use crate::raft::convert;
 use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
 
 /// Bytes of entries in one append; a single larger entry is sent alone. Appends are small and pipelined, so that a
 /// connection that breaks loses little.
-const APPEND_BYTES_MAX: usize = 64 << 10;
+pub(crate) const APPEND_BYTES_MAX: usize = 64 << 10;
 
 /// Raft's log. Clones share it.
 #[derive(Clone)]
 pub struct LogStore {
     log: Log,
     blocking: Blocking,
+    conversion: Arc<Conversion>,
 }
 
 impl LogStore {
     /// Uses an open log.
-    pub(crate) fn new(log: Log, blocking: Blocking) -> Self {
-        Self { log, blocking }
+    pub(crate) fn new(log: Log, blocking: Blocking, conversion: Arc<Conversion>) -> Self {
+        Self { log, blocking, conversion }
     }
 
     /// The underlying log.
@@ -99,6 +102,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
+        if self.conversion.is_pending() {
+            // Raft would apply the entries up to there.
+            return Ok(None);
+        }
         Ok(self.log.committed().as_ref().map(convert::stored_log_id_back))
     }
 
@@ -126,7 +133,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 }
 
 /// Waits until the log's thread has written a request.
-async fn durable(request: impl FnOnce(Done)) -> Result<(), io::Error> {
+pub(crate) async fn durable(request: impl FnOnce(Done)) -> Result<(), io::Error> {
     let (tx, rx) = oneshot::channel();
     request(Box::new(move |result| {
         // Nobody waits once Raft is shutting down.
@@ -140,8 +147,6 @@ async fn durable(request: impl FnOnce(Done)) -> Result<(), io::Error> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use futures::FutureExt;
     use selvedge_storage::engine::mem::Disk;
     use selvedge_storage::log;
@@ -153,7 +158,7 @@ mod tests {
         let engine = Arc::new(Disk::new().open().unwrap());
         // Nothing is written until the driver runs.
         let (log, driver) = Log::open_driven(engine).unwrap();
-        let mut store = LogStore::new(log, Blocking::Threads);
+        let mut store = LogStore::new(log, Blocking::Threads, Arc::default());
         let upto = log::LogId { term: 1, node: 1, index: 9 };
         let cut = store.purge(convert::stored_log_id_back(&upto)).now_or_never();
         assert!(matches!(cut, Some(Ok(()))), "{cut:?}");

@@ -1,7 +1,7 @@
-//! Raft's state machine: decides the commands of committed entries on [`selvedge_domain::State`], publishes the new
-//! state, answers, and passes the changes to the store, which writes them later. Changes lost in a crash are reapplied
-//! from the log.
+//! Raft's state machine: applies committed entries to [`selvedge_domain::State`], publishes the new state, answers, and
+//! passes the changes to the store, which writes them later. Changes lost in a crash are reapplied from the log.
 //!
+//! **Invariant:** a broker that cannot apply an entry stops. Otherwise it could miss a revocation and keep its lease.
 //! **Invariant:** the store shows a command's effects from the moment the command is answered.
 
 use std::collections::BTreeSet;
@@ -14,21 +14,25 @@ use futures::{Stream, StreamExt as _};
 use openraft::OptionalSend;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use prost::Message as _;
+use selvedge_domain::decide::VERSION;
+use selvedge_domain::entry::{self, Effect};
 use selvedge_domain::state::{LoadError, Meta};
-use selvedge_domain::{Changes, Command, Envelope, Outcome, RowChange, State};
+use selvedge_domain::{Changes, Envelope, RowChange, State};
 use selvedge_proto::peer as wire;
 use selvedge_storage::state::{ApplyBatch, StateStore};
 use tokio::sync::watch;
 
 use crate::blocking::{Blocking, Worker};
+use crate::conversion::{self, Conversion};
 use crate::error::Fatal;
 use crate::health::trouble::Cause;
 use crate::journal;
 use crate::metrics::{APPLIED_INDEX, APPLY_SECONDS};
+use crate::planted;
 use crate::published::{HashesAt, Published};
 use crate::raft::convert::{self, invalid};
 use crate::raft::snapshot::{SnapshotData, Snapshots, decode_meta};
-use crate::raft::types::{Batch, Entry, LogId, Payload, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::raft::types::{Content, Entry, LogId, Payload, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::writes::trial;
 use crate::writes::version;
 
@@ -50,6 +54,7 @@ pub struct Machine {
     /// allocated it.
     published_last: [(Arc<State>, Arc<Vec<Envelope>>); 2],
     fatal: watch::Sender<Option<Fatal>>,
+    conversion: Arc<Conversion>,
 }
 
 /// The result of all entries applied so far.
@@ -66,7 +71,7 @@ struct Done {
     last_index: u64,
     events: Arc<Vec<Envelope>>,
     hashes: Vec<HashesAt>,
-    answers: Vec<(ApplyResponder<TypeConfig>, Vec<Outcome>)>,
+    answers: Vec<(ApplyResponder<TypeConfig>, Effect)>,
 }
 
 impl Machine {
@@ -77,6 +82,7 @@ impl Machine {
         published: Arc<Published>,
         blocking: Blocking,
         fatal: watch::Sender<Option<Fatal>>,
+        conversion: Arc<Conversion>,
     ) -> io::Result<Self> {
         let mut machine = Self {
             worker: blocking.worker("selvedge-apply")?,
@@ -86,6 +92,7 @@ impl Machine {
             applied: Applied::default(),
             published_last: Default::default(),
             fatal,
+            conversion,
         };
         machine.load().await?;
         Ok(machine)
@@ -105,7 +112,7 @@ impl Machine {
         let (state, meta) = self.snapshots.blocking().run(move || read(&store)).await?;
         version::loaded(&state).map_err(|newer| must_stop(newer, &self.fatal))?;
         self.applied = Applied {
-            state: state.map_err(io::Error::other)?,
+            state: self.conversion.loaded(state.map_err(io::Error::other)?),
             last: meta.last_applied.as_ref().map(convert::log_id_back),
             membership: convert::stored_membership_back(meta.membership.as_ref())?,
         };
@@ -135,10 +142,10 @@ impl Machine {
         let apply = move || {
             drop(over);
             let mut changes = Changes::default();
-            let deciding = Instant::now();
+            let applying = Instant::now();
             let done = applied.batch(entries, &mut changes, &published, &fatal)?;
             // Waiting for the disk does not count: it has its own finding.
-            let apply_ms = deciding.elapsed().as_millis() as u64;
+            let apply_ms = applying.elapsed().as_millis() as u64;
             if apply_ms >= trial::BUDGET_MS_MIN {
                 tracing::warn!(
                     code = "SE0106",
@@ -161,8 +168,8 @@ impl Machine {
         let last = (state.clone(), done.events.clone());
         self.published_last[1] = std::mem::replace(&mut self.published_last[0], last);
         self.published.advance(state, done.last_index, done.events, done.hashes).await;
-        for (responder, outcomes) in done.answers {
-            responder.send(outcomes);
+        for (responder, effect) in done.answers {
+            responder.send(effect);
         }
         ::metrics::histogram!(APPLY_SECONDS).record(begun.elapsed());
         ::metrics::gauge!(APPLIED_INDEX).set(done.last_index as f64);
@@ -171,7 +178,6 @@ impl Machine {
 }
 
 impl Applied {
-    /// Decides the commands of entries.
     fn batch(
         &mut self,
         entries: Vec<EntryResponder<TypeConfig>>,
@@ -182,41 +188,51 @@ impl Applied {
         let mut done = Done::default();
         for (entry, responder) in entries {
             done.last_index = entry.log_id.index;
-            let outcomes = self.decide(entry, changes, published, fatal)?;
+            let effect = self.entry(entry, changes, published, fatal)?;
             done.hashes.push(HashesAt {
                 index: done.last_index,
                 state: self.state.state_hash(),
                 journal: self.state.meta().journal_hash,
             });
-            done.answers.extend(responder.map(|responder| (responder, outcomes)));
+            done.answers.extend(responder.map(|responder| (responder, effect)));
         }
         done.events = Arc::new(std::mem::take(&mut changes.events));
         Ok(done)
     }
 
-    fn decide(
+    fn entry(
         &mut self,
         entry: Entry,
         changes: &mut Changes,
         published: &Published,
         fatal: &watch::Sender<Option<Fatal>>,
-    ) -> io::Result<Vec<Outcome>> {
+    ) -> io::Result<Effect> {
         self.last = Some(entry.log_id);
         let index = entry.log_id.index;
-        let batch = read_entry(&mut self.membership, entry).map_err(|error| match error {
-            Unreadable::Newer(newer) => must_stop(newer, fatal),
-            Unreadable::Damaged(error) => error,
-        })?;
-        let outcomes = match batch {
-            // Skipping the entry would make this broker differ from one whose build can apply it.
-            Some((time_ms, commands)) => trial::apply(&mut self.state, time_ms, &commands, changes)
-                .map_err(|panic| must_stop(Fatal::Panicked { index, panic }, fatal))?,
-            None => Vec::new(),
-        };
+        let content = read_entry(&mut self.membership, entry)?;
         if *self.membership.log_id() == self.last {
             published.change_members(self.members());
         }
-        Ok(outcomes)
+        let results = match content {
+            None => return Ok(Effect::Applied),
+            Some((_, Content::Results(results))) => results,
+            Some((_, Content::Commands(_))) => {
+                return Err(must_stop(Fatal::Unconverted(conversion::OLDER_BROKER.to_owned()), fatal));
+            }
+        };
+        let before = planted::is("followers-skip-what-differs").then(|| self.state.clone());
+        match (self.state.apply_entry(&results, changes), before) {
+            (Ok(Effect::Applied), _) => Ok(Effect::Applied),
+            (Ok(Effect::Void), _) => {
+                published.note_void(index);
+                Ok(Effect::Void)
+            }
+            (Err(_), Some(before)) => {
+                (self.state, *changes) = (before, Changes::default());
+                Ok(Effect::Void)
+            }
+            (Err(why), None) => Err(must_stop(misfit(index, why), fatal)),
+        }
     }
 
     fn members(&self) -> BTreeSet<u64> {
@@ -263,33 +279,23 @@ fn must_stop(fatal: Fatal, to: &watch::Sender<Option<Fatal>>) -> io::Error {
     io::Error::other(fatal)
 }
 
-/// Why an entry cannot be read.
-#[derive(Debug)]
-pub(crate) enum Unreadable {
-    /// It needs a newer build.
-    Newer(Fatal),
-    /// No leader writes such an entry.
-    Damaged(io::Error),
+/// What it means that an entry cannot be applied.
+pub(crate) fn misfit(index: u64, why: entry::Error) -> Fatal {
+    match why {
+        entry::Error::Format(_) | entry::Error::Table(_) => Fatal::Newer { what: why.to_string(), known: VERSION },
+        entry::Error::Malformed | entry::Error::Row(_) | entry::Error::Hash(_) => Fatal::Misfit { index, why },
+    }
 }
 
-/// Returns the time and the commands of an entry, or adopts its membership.
-pub(crate) fn read_entry(
-    membership: &mut StoredMembership,
-    entry: Entry,
-) -> Result<Option<(u64, Vec<Command>)>, Unreadable> {
+/// Returns the time and the content of an entry, or adopts its membership.
+pub(crate) fn read_entry(membership: &mut StoredMembership, entry: Entry) -> io::Result<Option<(u64, Content)>> {
     match entry.payload {
         Payload::Blank => Ok(None),
         Payload::Membership(new) => {
             *membership = StoredMembership::new(Some(entry.log_id), new);
             Ok(None)
         }
-        Payload::Normal(Batch(bytes)) => {
-            let batch = wire::Batch::decode(bytes);
-            let batch = batch.map_err(|_| Unreadable::Damaged(invalid("the entry is not a batch")))?;
-            // A command unknown to this build must not be skipped: the other brokers may know it.
-            let commands = batch.commands.iter().map(|command| version::read(command));
-            Ok(Some((batch.time_ms, commands.collect::<Result<_, _>>().map_err(Unreadable::Newer)?)))
-        }
+        Payload::Normal(batch) => batch.open().map(Some),
     }
 }
 

@@ -33,10 +33,12 @@ use crate::peers::dial::{Dialer, PeerChannel, Purpose};
 use crate::peers::watched::SILENCE_MAX;
 use crate::raft::convert;
 use crate::raft::snapshot::SnapshotData;
-use crate::raft::types::{LogId, Snapshot, TypeConfig, Vote};
+use crate::raft::types::{BATCH_BYTES_MAX, LogId, Snapshot, TypeConfig, Vote};
 
-/// Largest message between brokers, bytes; larger ones are refused.
-pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
+/// Largest message between brokers apart from Raft's, bytes; larger ones are refused.
+pub(crate) const MESSAGE_BYTES_MAX: usize = 16 << 20;
+/// Largest message of Raft's: the largest entry, and room for the rest.
+pub const RAFT_MESSAGE_BYTES_MAX: usize = BATCH_BYTES_MAX + (1 << 10);
 /// Appends in flight to one broker, and their bytes; a larger append is sent alone.
 pub(crate) const APPENDS_UNANSWERED_MAX: usize = 64;
 const UNANSWERED_BYTES_MAX: usize = 4 << 20;
@@ -62,8 +64,8 @@ impl Network {
     fn client(&self, target: u64, transfers: Purpose) -> Client {
         let connect = |purpose| {
             RaftClient::new(self.dialer.channel(target, purpose))
-                .max_decoding_message_size(MESSAGE_BYTES_MAX)
-                .max_encoding_message_size(MESSAGE_BYTES_MAX)
+                .max_decoding_message_size(RAFT_MESSAGE_BYTES_MAX)
+                .max_encoding_message_size(RAFT_MESSAGE_BYTES_MAX)
         };
         Client { raft: connect(Purpose::Raft), transfers: connect(transfers), target, network: self.clone() }
     }

@@ -22,17 +22,16 @@ use crate::metrics::PEER_REFUSED_TOTAL;
 use crate::peers::dial::Purpose;
 use crate::peers::listen::Caller;
 use crate::raft::convert;
+use crate::raft::log_store::APPEND_BYTES_MAX;
 use crate::raft::network::SNAPSHOT_IDLE_TIMEOUT;
 use crate::raft::snapshot::{SnapshotData, SnapshotFile, Snapshots};
+use crate::raft::types::BATCH_BYTES_MAX;
 use crate::raft::types::{Snapshot, SnapshotMeta, TypeConfig, Vote};
-use crate::writes::leader::BATCH_BYTES_MAX;
 
 /// Timeout for asking other voters whether a broker may lead.
 const VOUCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Appends of one stream that may wait for the disk.
 const APPENDS_AT_ONCE: usize = 16;
-/// Bytes of several entries in one append: what older builds send.
-const APPEND_BYTES_MAX: usize = 2 << 20;
 /// The leader counts as present for this long after part of a long message has arrived from it.
 const SLOW_MESSAGE_COUNTS: Duration = Duration::from_secs(1);
 
@@ -178,8 +177,7 @@ fn follow_each_other<'a>(
     Ok(())
 }
 
-/// Accepts no more than a leader puts into one call: several entries up to a bound, or a single one with a command of
-/// any size.
+/// Accepts no more than a leader puts into one call: several entries up to a bound, or a single large one.
 fn fit_a_call(entries: &[wire::Entry]) -> Result<(), Status> {
     let bytes = |entry: &wire::Entry| match &entry.payload {
         Some(wire::entry::Payload::Normal(batch)) => batch.len(),

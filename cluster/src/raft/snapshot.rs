@@ -14,7 +14,7 @@ use selvedge_domain::state::{Meta, StateHash, Table};
 use selvedge_domain::{Id, rows};
 use selvedge_proto::peer as wire;
 use selvedge_storage::inspect;
-use selvedge_storage::state::{self, StateStore};
+use selvedge_storage::state::{self, ApplyBatch, StateStore};
 use serde::Serialize;
 
 use crate::at_rest::wait_written;
@@ -30,6 +30,8 @@ pub enum SnapshotData {
     Checkpoint(Arc<Checkpoint>),
     /// Received from another broker.
     File(Arc<SnapshotFile>),
+    /// What converts this broker's own state, which keeps its journal and history. Only installed, never sent.
+    Converted(Arc<ApplyBatch>),
 }
 
 /// A checkpoint of the database.
@@ -79,6 +81,7 @@ impl SnapshotData {
         match self {
             Self::Checkpoint(checkpoint) => checkpoint.snapshot.export(to).map(drop).map_err(io::Error::other),
             Self::File(file) => io::copy(&mut BufReader::new(File::open(&file.path)?), &mut to).map(drop),
+            Self::Converted(_) => Err(convert::invalid("a conversion cannot be sent")),
         }
     }
 }
@@ -162,9 +165,14 @@ impl Snapshots {
         Ok(made)
     }
 
-    /// Replaces the state with a snapshot; returns its metadata. Blocks.
-    pub(crate) fn install(&self, data: &SnapshotData) -> io::Result<wire::StateMeta> {
+    /// Replaces the state with a snapshot. Blocks.
+    pub(crate) fn install(&self, data: &SnapshotData) -> io::Result<()> {
         let file = match data {
+            SnapshotData::Converted(batch) => {
+                self.store.drop_stored_tail().map_err(io::Error::other)?;
+                self.store.write(ApplyBatch::clone(batch), true).map_err(io::Error::other)?;
+                return self.build().map(drop);
+            }
             SnapshotData::File(file) => file.clone(),
             SnapshotData::Checkpoint(_) => {
                 let path = self.new_path();
@@ -181,7 +189,7 @@ impl Snapshots {
         let before = self.inner.lock().current.replace(installed);
         drop(before);
         ::metrics::counter!(SNAPSHOTS_TOTAL, "kind" => "installed").increment(1);
-        Ok(meta)
+        Ok(())
     }
 }
 

@@ -1,14 +1,46 @@
 //! The consensus library's types, as used here.
 
-use std::fmt;
+use std::{fmt, io};
 
 use bytes::Bytes;
 use openraft::EmptyNode;
-use selvedge_domain::Outcome;
+use prost::Message as _;
+use selvedge_domain::entry::{self, Effect};
+use selvedge_proto::peer as wire;
+
+use crate::raft::convert::invalid;
+
+/// Largest payload of an entry.
+pub(crate) const BATCH_BYTES_MAX: usize = entry::UNSPLIT_BYTES_MAX + 32;
 
 /// The payload of an entry: an encoded `peer.v1.Batch`. Decoded when it is applied.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Batch(pub Bytes);
+
+/// What a payload holds.
+pub(crate) enum Content {
+    /// What the leader decided: see [`entry`].
+    Results(Bytes),
+    /// Commands, as releases up to 0.5.0 stored them.
+    Commands(Vec<Bytes>),
+}
+
+impl Batch {
+    /// Results take the place of a single command, so that 0.5.0 stops at them. It would skip a new field.
+    pub(crate) fn of(time_ms: u64, results: Vec<u8>) -> Self {
+        Self(wire::Batch { time_ms, parts: vec![results.into()] }.encode_to_vec().into())
+    }
+
+    /// Returns the cluster time and the content.
+    pub(crate) fn open(self) -> io::Result<(u64, Content)> {
+        let wire::Batch { time_ms, parts } =
+            wire::Batch::decode(self.0).map_err(|_| invalid("the entry is not a batch"))?;
+        Ok(match &parts[..] {
+            [results] if results.first() >= Some(&entry::FORMAT) => (time_ms, Content::Results(results.clone())),
+            _ => (time_ms, Content::Commands(parts)),
+        })
+    }
+}
 
 impl fmt::Debug for Batch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -24,13 +56,13 @@ impl fmt::Display for Batch {
 
 #[allow(deprecated, reason = "the macro names the runtime through its deprecated path")]
 mod config {
-    use super::{Batch, EmptyNode, Outcome, Runtime};
+    use super::{Batch, Effect, EmptyNode, Runtime};
 
     openraft::declare_raft_types!(
         /// Raft's type configuration.
         pub TypeConfig:
             D = Batch,
-            R = Vec<Outcome>,
+            R = Effect,
             NodeId = u64,
             Node = EmptyNode,
             AsyncRuntime = Runtime,

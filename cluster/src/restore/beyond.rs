@@ -32,7 +32,8 @@ pub fn read_directory(path: &Path, earlier: &State, evidence: &mut Evidence) -> 
     }
     evidence.read_state(earlier, &later);
     for it in left_out {
-        let text = format!("a `{}` by {} in log entry {}, which crashes this build", it.command, it.actor, it.index);
+        let text =
+            format!("a `{}` by {} in log entry {}, which this release cannot replay", it.command, it.actor, it.index);
         evidence.list(later.position(), text);
     }
     Ok(())

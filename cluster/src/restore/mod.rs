@@ -2,12 +2,11 @@
 //!
 //! **Invariant:** sources are only read. The new data directory cannot be opened before it is complete.
 //! **Invariant:** a survivor's whole log is applied, committed or not, because it contains what was acknowledged.
-//! Only commands that panic are left out, and reported.
 //!
 //! This module does not know who signs the new broker's certificate; the caller adds that.
 
 mod beyond;
-mod left_out;
+mod old_log;
 pub mod piece;
 mod replay;
 
@@ -20,6 +19,7 @@ use std::sync::{Arc, mpsc};
 
 use prost::Message as _;
 use selvedge_domain::decide::BeginEpoch;
+use selvedge_domain::migrate::Tail;
 use selvedge_domain::state::{Meta, Table};
 use selvedge_domain::{Changes, Id, Rejected, RowChange, State, offline};
 use selvedge_proto::peer as wire;
@@ -30,14 +30,14 @@ use selvedge_storage::{DataDir, inspect};
 use serde::Serialize;
 
 pub use beyond::{in_directory, read_directory};
-pub use left_out::LeftOut;
+pub use old_log::LeftOut;
 pub use replay::{Following, Replayed};
 
-use crate::at_rest;
+use crate::conversion::tail;
 use crate::raft::convert;
 use crate::raft::machine;
 use crate::raft::snapshot;
-use crate::raft::types::{LeaderId, LogId, Membership, StoredMembership};
+use crate::raft::types::{Content, LeaderId, LogId, Membership, StoredMembership};
 use crate::writes::version;
 
 /// Marks a data directory that has begun an epoch but has not served yet.
@@ -110,6 +110,8 @@ pub struct Source {
     history: Option<History>,
     /// The records of the entries that were replayed.
     newer_history: Vec<JournalRow>,
+    /// How many events the migration of a saved state would have had.
+    migration_events: u64,
 }
 
 /// Where the history of a saved state is.
@@ -153,8 +155,19 @@ impl Source {
         })
         .map_err(failed)?;
         let (state, _) = load(&meta, rows).map_err(failed)?;
+        let tail = Tail::begin(state, Vec::new());
+        let migration_events = tail.withheld();
+        let (state, changes) = tail.end_quietly().expect("there are no events to match");
         let last = meta.last_applied.as_ref().map(convert::log_id_back).ok_or(Error::NoCluster)?;
-        let source = Self { state, last, whole: false, left_out: Vec::new(), history: None, newer_history: Vec::new() };
+        let source = Self {
+            state,
+            last,
+            whole: false,
+            left_out: Vec::new(),
+            history: None,
+            newer_history: changes.history,
+            migration_events,
+        };
         source.of_a_cluster()
     }
 
@@ -198,15 +211,10 @@ impl Source {
             .collect();
         let majority = |config: &BTreeSet<u64>| config.intersection(&voters).count() > config.len() / 2;
         let configs = membership.get_joint_config();
-        // A broker with another build may have applied and acknowledged what is left out here.
-        let nobody_applied = |first: &LeftOut| {
-            let has_applied = |it: &Survivor| it.unusable.is_none() && at_rest::written(&it.path) >= Some(first.index);
-            configs.iter().all(|config| config.is_subset(&voters)) && !survivors.iter().any(has_applied)
-        };
         let whole = !configs.is_empty()
             && configs.iter().all(majority)
             && source.state.rolled_back_ms().is_none()
-            && source.left_out.first().is_none_or(nobody_applied);
+            && source.left_out.is_empty();
         Ok((Self { whole, ..source }.of_a_cluster()?, survivors))
     }
 
@@ -219,7 +227,7 @@ impl Source {
         &self.state
     }
 
-    /// The commands in the log that the state lacks, because applying them panics.
+    /// The commands of a release before 0.6.0 that this one cannot replay as they were decided.
     pub fn left_out(&self) -> &[LeftOut] {
         &self.left_out
     }
@@ -312,20 +320,26 @@ fn replayed(path: &Path) -> Result<(Source, Membership), Error> {
         return Err(failed(convert::invalid("its log begins after the end of its state")));
     }
     let mut result = Ok(());
-    let mut left_out = Vec::new();
-    let mut newer_history = Vec::new();
+    let mut changes = Changes::default();
+    let mut old_log = Vec::new();
     let mut apply = |record: Record| -> io::Result<()> {
         let entry = convert::record_back(record)?;
         let id = entry.log_id;
         if last.as_ref().is_some_and(|last| last.index + 1 != id.index) {
             return Err(convert::invalid("a record is missing from its log"));
         }
-        let batch = machine::read_entry(&mut membership, entry).map_err(|error| match error {
-            machine::Unreadable::Newer(newer) => io::Error::other(newer),
-            machine::Unreadable::Damaged(error) => error,
-        })?;
-        if let Some((time_ms, commands)) = batch {
-            left_out.extend(left_out::apply(&mut state, id.index, time_ms, &commands, &mut newer_history));
+        match machine::read_entry(&mut membership, entry)? {
+            Some((_, Content::Results(results))) => {
+                let mut applied = Changes::default();
+                let effect = state.apply_entry(&results, &mut applied);
+                effect.map_err(|why| io::Error::other(machine::misfit(id.index, why)))?;
+                changes.history.append(&mut applied.history);
+            }
+            Some((time_ms, commands)) => {
+                let stored = |command| old_log::Stored { index: id.index, time_ms, command };
+                old_log.extend(tail::commands(commands)?.into_iter().map(stored));
+            }
+            None => {}
         }
         last = Some(id);
         Ok(())
@@ -342,8 +356,15 @@ fn replayed(path: &Path) -> Result<(Source, Membership), Error> {
     result.map_err(failed)?;
     let last = last.filter(|last| bounds.last.is_none_or(|end| end.index <= last.index));
     let last = last.ok_or_else(|| failed(convert::invalid("its log cannot be read to the end")))?;
+    let mut left_out = Vec::new();
+    if state.needs_conversion() || !old_log.is_empty() {
+        (state, changes, left_out) = old_log::replay(&state, inspect::stored_tail(path).map_err(stored)?, &old_log);
+    }
     let history = Some(History::Directory(path.to_owned()));
-    Ok((Source { state, last, whole: false, left_out, history, newer_history }, membership.membership().clone()))
+    Ok((
+        Source { state, last, whole: false, left_out, history, newer_history: changes.history, migration_events: 0 },
+        membership.membership().clone(),
+    ))
 }
 
 /// Loads a state, verifies its rows, and returns it with the membership stored with it.

@@ -4,7 +4,8 @@
 //! if an earlier piece is missing.
 //!
 //! **Invariant:** a piece is replayed only if that leads to the state hash that it names. So the pieces of all brokers
-//! are interchangeable, and one of another cluster or history never fits.
+//! are interchangeable, and one of another cluster or history never fits. Those of 0.5.0 hold commands, and must lead to
+//! their rows instead.
 
 use std::collections::BTreeSet;
 use std::io;

@@ -1,23 +1,26 @@
 //! Continues a saved state with pieces of the log, and treats what it cannot replay as evidence.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::PathBuf;
+use std::{fs, io};
 
 use prost::Message as _;
 use selvedge_domain::command::Subject;
 use selvedge_domain::evidence::Evidence;
 use selvedge_domain::rows::EnrolKind;
 use selvedge_domain::state::Table;
-use selvedge_domain::{Actor, Body, Changes, Command, Id, State};
+use selvedge_domain::{Actor, Body, Changes, Command, Id, Outcome, RowChange, State};
 
 use super::Source;
+use crate::conversion::tail;
+use crate::error::Fatal;
 use crate::raft::convert;
 use crate::raft::machine;
-use crate::raft::types::StoredMembership;
+use crate::raft::types::{Content, StoredMembership};
 use crate::restore::piece::Piece;
-use crate::writes::trial;
+use crate::writes::rules::catching;
 
+const DIFFERS: &str = "its changes lead to another state in this release; restore it with the release that wrote it";
 const FORKED: &str = "it does not continue this backup; a broker may have been rolled back";
 
 /// What follows a full backup. All files have been decrypted, and their signatures verified.
@@ -47,7 +50,9 @@ impl Replayed {
     pub fn testify(&self, saved: &State, evidence: &mut Evidence) {
         // After a rollback, positions say nothing about what is later.
         let saved = if self.fork.is_some() { saved.assuming_rollback() } else { saved.clone() };
-        self.later.iter().chain(&self.fork).for_each(|later| evidence.read_state(&saved, later));
+        for later in self.later.iter().chain(&self.fork) {
+            evidence.read_state(&saved, &if later.needs_conversion() { later.migrated() } else { later.clone() });
+        }
         self.deleted.iter().for_each(|subject| evidence.revoke(*subject));
     }
 
@@ -66,7 +71,7 @@ impl Source {
     /// Replays pieces for as long as they fit. Blocks.
     pub fn replay(&mut self, following: &Following) -> Replayed {
         let mut replayed = Replayed::default();
-        // The state's hash after each entry that was applied.
+        // The state's hash after the entries that were applied, as their brokers had it.
         let mut hashes = BTreeMap::new();
         let mut forks = Vec::new();
         let mut known = 0;
@@ -80,7 +85,7 @@ impl Source {
             let applied = if last <= self.last.index {
                 hashes
                     .get(&last)
-                    .is_none_or(|hash: &[u8; 32]| piece.state_hash == hash)
+                    .is_none_or(|hash: &Vec<u8>| piece.state_hash == *hash)
                     .then_some(())
                     .ok_or(FORKED.to_owned())
             } else if first <= self.last.index + 1 && !is_at_target {
@@ -122,42 +127,93 @@ impl Source {
         (is_own && is_known).then_some((piece, first, last))
     }
 
-    /// Applies the new entries up to a time, if all of them together lead to the piece's hash.
+    /// Applies the new entries up to a time, if all of them together lead to the state that the piece names.
     fn apply(
         &mut self,
         piece: &Piece,
         until_ms: Option<u64>,
-        hashes: &mut BTreeMap<u64, [u8; 32]>,
+        hashes: &mut BTreeMap<u64, Vec<u8>>,
     ) -> Result<(), String> {
-        let (mut state, mut history) = (self.state.clone(), Vec::new());
+        let (mut state, mut changes) = (self.state.clone(), Changes::default());
         let mut reached = (state.clone(), self.last, 0);
+        let mut last = self.last.index;
         let mut is_wanted = true;
         let mut passed = Vec::new();
+        // For a piece with commands: whether today's rules have refused one.
+        let mut has_refusal = None;
         for entry in &piece.entries {
             let entry = convert::entry_back(entry.clone()).map_err(|error| error.to_string())?;
             let id = entry.log_id;
             if id.index <= self.last.index {
                 continue;
+            } else if id.index != last + 1 {
+                return Err(format!("it lacks entry {}", last + 1));
             }
-            let batch = machine::read_entry(&mut StoredMembership::default(), entry);
-            if let Some((time_ms, commands)) = batch.map_err(|_| "it needs a newer version of Selvedge")? {
-                is_wanted &= until_ms.is_none_or(|until_ms| time_ms <= until_ms);
-                let mut changes = Changes::default();
-                let applied = trial::apply(&mut state, time_ms, &commands, &mut changes);
-                applied.map_err(|panic| format!("entry {} crashes this build: {panic}", id.index))?;
-                history.append(&mut changes.history);
+            last = id.index;
+            let content = machine::read_entry(&mut StoredMembership::default(), entry).map_err(|it| it.to_string())?;
+            is_wanted &= content.as_ref().zip(until_ms).is_none_or(|((time_ms, _), until_ms)| *time_ms <= until_ms);
+            match content {
+                Some((_, Content::Results(results))) => {
+                    state.apply_entry(&results, &mut changes).map_err(|why| match machine::misfit(last, why) {
+                        Fatal::Newer { .. } => "it needs a newer version of Selvedge",
+                        _ => FORKED,
+                    })?;
+                    passed.push((last, state.state_hash().to_vec()));
+                }
+                Some((time_ms, commands)) => {
+                    let is_refused = self.decide_again(&mut state, time_ms, commands, &mut changes);
+                    *has_refusal.get_or_insert(false) |= is_refused.map_err(|why| format!("entry {last}: {why}"))?;
+                }
+                None => {}
             }
-            passed.push((id.index, state.state_hash()));
             if is_wanted {
-                reached = (state.clone(), id, history.len());
+                reached = (state.clone(), id, changes.history.len());
             }
         }
-        if state.state_hash() != piece.state_hash[..] {
+        // A state that was migrated, or decided by other rules, has another hash.
+        let is_converted = state.meta().entry.is_none();
+        if is_converted && !has_rows_of(&state, piece, has_refusal == Some(true)) {
+            return Err(DIFFERS.to_owned());
+        } else if !is_converted && state.state_hash() != piece.state_hash[..] {
             return Err(FORKED.to_owned());
         }
         hashes.extend(passed);
+        hashes.insert(last, piece.state_hash.clone());
         (self.state, self.last) = (reached.0, reached.1);
-        self.newer_history.extend(history.drain(..reached.2));
+        self.newer_history.extend(changes.history.drain(..reached.2));
         Ok(())
     }
+
+    /// Decides the commands of an entry of 0.5.0 by today's rules. Returns true if one is refused.
+    fn decide_again(
+        &self,
+        state: &mut State,
+        time_ms: u64,
+        content: Content,
+        changes: &mut Changes,
+    ) -> io::Result<bool> {
+        let commands = tail::commands(content)?;
+        if let [Command { body: Body::RaiseMinVersion(_), .. }] = commands[..] {
+            // The migration has done its work, but its events took numbers, which later IDs continue.
+            let position = state.position();
+            state.overwrite(&[], Id::new(position.epoch, position.seq + self.migration_events));
+            return Ok(false);
+        }
+        let outcomes = catching(|| state.apply_all(time_ms, &commands, changes)).map_err(io::Error::other)?;
+        Ok(outcomes.iter().any(|outcome| matches!(outcome, Outcome::Refused(_))))
+    }
+}
+
+/// Returns true if a replay by today's rules has led to the objects that a piece of 0.5.0 ends with. Other rules may write
+/// other bytes. But a refused command may have been a revocation, so then only the same bytes show that it was refused before.
+fn has_rows_of(state: &State, piece: &Piece, has_refusal: bool) -> bool {
+    let mut expected = state.clone();
+    expected.overwrite(&piece.rows(), piece.position);
+    let expected = if expected.needs_conversion() { expected.migrated() } else { expected };
+    let exists_alike = |row: &RowChange| {
+        Table::from_number(row.table)
+            .is_some_and(|table| state.stored(table, &row.key).is_some() == row.value.is_some())
+    };
+    state.position() == piece.position
+        && if has_refusal { expected.state_hash() == state.state_hash() } else { piece.rows().iter().all(exists_alike) }
 }

@@ -10,7 +10,7 @@ use selvedge_types::span;
 use crate::config::Preset;
 use crate::time::clock::Clock;
 use crate::time::skew::Skew;
-use crate::writes::leader::TIME_STEP_MS_MAX;
+use crate::time::stamp::TIME_STEP_MS_MAX;
 
 /// Keeps the last leap, because a server with a wrong clock tends to be restarted.
 const FILE: &str = "clock-leap";

@@ -3,3 +3,4 @@
 pub(crate) mod clock;
 pub(crate) mod leap;
 pub(crate) mod skew;
+pub(crate) mod stamp;

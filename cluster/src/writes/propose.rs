@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
-use selvedge_domain::command::{COMMAND_BYTES_MAX, Dedupe, NotInForce, RegisterClient};
+use selvedge_domain::command::{COMMAND_BYTES_MAX, Dedupe, RegisterClient};
 use selvedge_domain::{Actor, Asker, Body, Command, Credential, Id, Outcome, Rejected, RejectedCode, limits};
 use selvedge_proto::peer as wire;
 use selvedge_types::Backoff;
@@ -17,9 +17,8 @@ use crate::core::Core;
 use crate::error::ProposeError;
 use crate::metrics::{PROPOSAL_SECONDS, PROPOSALS_TOTAL};
 use crate::peers::dial::transfer_time;
-use crate::writes::leader::{Answer, BUSY_RETRY_AFTER_MS};
+use crate::writes::queue::{Answer, BUSY_RETRY_AFTER_MS};
 use crate::writes::trial::IfRejected;
-use crate::writes::version;
 
 /// How long a proposal is retried, besides the time for its bytes; once committed, this broker gets as long again to apply it.
 pub const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -143,9 +142,6 @@ impl Core {
         idempotency: Option<[u8; 32]>,
         if_rejected: IfRejected,
     ) -> Result<Done, ProposeError> {
-        if let Some(rejected) = version::too_early(&self.published.state(), &body, 1) {
-            return Err(ProposeError::Refused(rejected));
-        }
         let command = Command::new(asker.actor, self.node, None, body);
         let mut command = self.try_out(command, idempotency.as_ref(), if_rejected).await?;
         let deadline = Instant::now() + PROPOSAL_TIMEOUT;
@@ -226,9 +222,7 @@ impl Core {
         credential: Option<&Credential>,
         mut deadline: Instant,
     ) -> Result<Outcome, ProposeError> {
-        let encoded = command.encode(self.published.state().version());
-        let bytes =
-            Bytes::from(encoded.map_err(|NotInForce(needed)| ProposeError::Refused(version::not_in_force(needed)))?);
+        let bytes = Bytes::from(command.encode());
         if bytes.len() > COMMAND_BYTES_MAX {
             let message = format!("the change is too large: the limit is {COMMAND_BYTES_MAX} bytes");
             return Err(ProposeError::Refused(Rejected::new(RejectedCode::Limit, message)));
@@ -254,7 +248,7 @@ impl Core {
             let answer = match hint.take().or(known) {
                 None => Answer::NotLeader(None),
                 Some(leader) if leader == self.node => {
-                    let answer = self.enqueue(command, credential, bytes.clone());
+                    let answer = self.enqueue(command.clone(), credential, bytes.len());
                     tokio::time::timeout(left.min(ENQUEUED_TIMEOUT + transfer), answer).await.unwrap_or(Answer::Unknown)
                 }
                 Some(leader) => {

@@ -10,8 +10,9 @@ use std::time::Duration;
 use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt as _};
 use parking_lot::Mutex;
-use selvedge_domain::command::COMMAND_BYTES_MAX;
+use selvedge_domain::command::{COMMAND_BYTES_MAX, DecodeError};
 use selvedge_domain::{ActorKind, Command, Credential};
+use selvedge_domain::{Outcome, Rejected, RejectedCode};
 use selvedge_proto::peer as wire;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
@@ -21,7 +22,7 @@ use crate::core::Core;
 use crate::peers::dial::Purpose;
 use crate::peers::listen::Caller;
 use crate::raft::convert;
-use crate::writes::leader::{Admitted, Answer, BUSY_RETRY_AFTER_MS, answer_to};
+use crate::writes::queue::{Admitted, Answer, BUSY_RETRY_AFTER_MS, answer_to};
 
 /// Unanswered proposals on one stream; further ones are not read from it.
 pub const OUTSTANDING_MAX: usize = 4_096;
@@ -57,8 +58,14 @@ impl Core {
         if bytes.len() > COMMAND_BYTES_MAX {
             return Err(Status::invalid_argument("the command is too large"));
         }
-        // Every broker must be able to read what an entry holds, and it must name its true proposer.
-        let command = Command::decode(&bytes).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let command = match Command::decode(&bytes) {
+            Ok(command) => command,
+            Err(DecodeError::Unknown) => {
+                let message = "the leader runs an older build, which does not know this change: upgrade all brokers";
+                return Ok(Err(Answer::Outcome(Outcome::Refused(Rejected::new(RejectedCode::Conflict, message)))));
+            }
+            Err(error) => return Err(Status::invalid_argument(error.to_string())),
+        };
         if command.proposer != caller.node {
             return Err(Status::permission_denied("the command names another proposer"));
         }
@@ -68,7 +75,7 @@ impl Core {
             ));
         }
         let credential = (!credential.is_empty()).then(|| Credential::new(credential));
-        Ok(self.admit(&command, credential.as_ref(), bytes, Some(caller)).await)
+        Ok(self.admit(command, credential.as_ref(), bytes.len(), Some(caller)).await)
     }
 }
 

@@ -1,28 +1,19 @@
-//! Tries each command on a copy of the state before it is proposed. Every broker applies what is committed, so one
-//! command that panics or takes too long would stop them all.
-//!
-//! **Invariant:** the budget is checked only here. Applying never depends on time, or replicas would diverge.
+//! Tries each command on a copy of the state before it is proposed. The leader decides one batch at a time, so a command
+//! that takes too long there holds up all others, also revocations. A trial only filters: the leader's decision counts.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use selvedge_domain::command::{Apply, UserChange};
-use selvedge_domain::rows::{Idempotency, Policy};
-use selvedge_domain::spec::Object;
-use selvedge_domain::state::IndexKey;
-use selvedge_domain::{Body, Changes, Command, Event, Outcome, Rejected, RejectedCode, State};
-use selvedge_proto::peer as wire;
-use selvedge_types::span;
+use selvedge_domain::rows::Idempotency;
+use selvedge_domain::{Changes, Command, Outcome, Rejected, State, entry};
 
+use super::rules::{Rules, Unfit, catching, entry_bytes_max, is_exempt};
 use crate::core::Core;
 use crate::error::ProposeError;
-use crate::health::trouble::Cause;
-use crate::metrics::{TRIAL_SECONDS, TRIALS_REFUSED_TOTAL};
+use crate::metrics::TRIAL_SECONDS;
 use crate::time::clock::Clock;
 
-/// The CPU time that a command may take, or three quarters of the lease if that is longer. That much of a lease is
-/// left when it is renewed, and the renewal waits until the command is applied.
+/// The CPU time that a command may take, or three quarters of the lease if that is longer.
 pub(crate) const BUDGET_MS_MIN: u64 = 7_500;
 /// Time limit for asking the leader whether this broker's state is right to reject a command.
 const CONFIRM_WAIT: Duration = Duration::from_secs(5);
@@ -32,7 +23,7 @@ const OUTCOME_LEFT_MS_MIN: u64 = 600_000;
 /// What to do with a command that the state rejects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum IfRejected {
-    /// The log decides.
+    /// The leader decides.
     Propose,
     Refuse,
 }
@@ -41,8 +32,7 @@ pub(crate) enum IfRejected {
 enum Verdict {
     Passed,
     Rejected(Rejected),
-    TooSlow { cpu_ms: u64, budget_ms: u64 },
-    Panicked(String),
+    Unfit(Unfit),
 }
 
 impl Core {
@@ -63,32 +53,14 @@ impl Core {
             let state = self.linearizable(CONFIRM_WAIT).await.map_err(|_| ProposeError::Unavailable)?;
             verdict = self.verdict(state, &command, idempotency).await?;
         }
-        let (cause, reason, rejected) = match verdict {
+        match verdict {
             // With a key, an earlier attempt may be on its way, or have succeeded.
             Verdict::Rejected(rejected) if if_rejected == IfRejected::Refuse && idempotency.is_none() => {
-                return Err(rejected.into());
+                Err(rejected.into())
             }
-            Verdict::Passed | Verdict::Rejected(_) => return Ok(Arc::unwrap_or_clone(command)),
-            Verdict::TooSlow { cpu_ms, budget_ms } => {
-                let message = format!(
-                    "the change was not made: it takes {} of CPU time on every broker, and the limit is {}; split it \
-                     into smaller changes (SE0106)",
-                    span(cpu_ms),
-                    span(budget_ms)
-                );
-                (Cause::RefusedSlowMs(cpu_ms), "slow", Rejected::new(RejectedCode::Limit, message))
-            }
-            Verdict::Panicked(panic) => {
-                tracing::error!(code = "SE0106", panic, "a command panicked in its trial");
-                let message = "the change was not made, because a bug in this build would crash every broker that \
-                               applies it; please report this with the broker's log (SE0106)";
-                (Cause::RefusedPanic(wire::Empty {}), "panic", Rejected::new(RejectedCode::Invalid, message))
-            }
-        };
-        tracing::warn!(code = "SE0106", kind = kind_of(&command.body), reason, "refused a command");
-        ::metrics::counter!(TRIALS_REFUSED_TOTAL, "reason" => reason).increment(1);
-        self.published.noticed.event(cause);
-        Err(rejected.into())
+            Verdict::Passed | Verdict::Rejected(_) => Ok(Arc::unwrap_or_clone(command)),
+            Verdict::Unfit(unfit) => Err(unfit.refuse(&command.body, &self.published).into()),
+        }
     }
 
     async fn verdict(
@@ -98,124 +70,56 @@ impl Core {
         idempotency: Option<&[u8; 32]>,
     ) -> Result<Verdict, ProposeError> {
         let now_ms = self.published.now_ms();
-        // The log answers a retry with the stored outcome, and decides nothing.
+        // The leader answers a retry with the stored outcome, and decides nothing.
         let stored = idempotency.and_then(|key| state.row::<Idempotency>(key));
         if stored.is_some_and(|stored| stored.expires_ms > now_ms + OUTCOME_LEFT_MS_MIN) {
             return Ok(Verdict::Passed);
         }
         let command = command.clone();
-        let clock = self.clock.clone();
-        let tried = self.blocking.call(move || judge(&state, now_ms, &command, &*clock));
+        let (rules, clock) = (self.rules.clone(), self.clock.clone());
+        let tried = self.blocking.call(move || judge(&*rules, &state, now_ms, &command, &*clock));
         tried.await.map_err(|_| ProposeError::Unavailable)
     }
 }
 
-fn judge(state: &State, now_ms: u64, command: &Command, clock: &dyn Clock) -> Verdict {
+fn judge(rules: &dyn Rules, state: &State, now_ms: u64, command: &Command, clock: &dyn Clock) -> Verdict {
     let begun = clock.thread_cpu_time();
+    let commands = std::slice::from_ref(command);
     let mut after = state.clone();
     let mut changes = Changes::default();
-    let outcomes = apply(&mut after, now_ms, std::slice::from_ref(command), &mut changes);
+    let outcome = catching(|| rules.decide(&mut after, now_ms, commands, &mut changes).pop());
     let cpu = clock.thread_cpu_time().saturating_sub(begun);
     ::metrics::histogram!(TRIAL_SECONDS).record(cpu);
     let cpu_ms = cpu.as_millis() as u64;
     let budget_ms = state.cluster().map_or(0, |cluster| cluster.lease_ms / 4 * 3).max(BUDGET_MS_MIN);
-    match outcomes.map(|mut outcomes| outcomes.pop()) {
-        Err(panic) => Verdict::Panicked(panic),
+    match outcome {
+        Err(panic) => Verdict::Unfit(Unfit::Panicked(panic)),
         Ok(_) if cpu_ms > budget_ms && !is_exempt(&command.body, &after, &changes) => {
-            Verdict::TooSlow { cpu_ms, budget_ms }
+            Verdict::Unfit(Unfit::TooSlow { cpu_ms, budget_ms })
         }
         Ok(Some(Outcome::Refused(rejected))) => Verdict::Rejected(rejected),
-        Ok(_) => Verdict::Passed,
+        // Encoding adds far less than this margin.
+        Ok(_) if changes.bytes() < entry::BYTES_MAX / 2 => Verdict::Passed,
+        Ok(_) => {
+            let bytes_max = entry_bytes_max(commands, &after, &changes);
+            let bytes = entry::encode(state, &mut after, changes, entry::Name::default()).len();
+            if bytes > bytes_max { Verdict::Unfit(Unfit::TooLarge { bytes, bytes_max }) } else { Verdict::Passed }
+        }
     }
-}
-
-/// Returns true for commands that only take access away, and for finalising: none of them can be split.
-fn is_exempt(body: &Body, after: &State, changes: &Changes) -> bool {
-    match body {
-        Body::Disable(change) => change.disabled,
-        Body::ReplaceUser(change) => !change.fields.active,
-        Body::ChangeGroup(_) => !adds_members(changes),
-        Body::Apply(change) => restricts_one_object(change, after, changes),
-        Body::ChangeUser(user) => match &user.change {
-            Some(UserChange::Groups(groups)) => groups.add.is_empty(),
-            change => matches!(change, Some(UserChange::Delete(()) | UserChange::Reset(_))),
-        },
-        _ => matches!(
-            body,
-            Body::Revoke(_)
-                | Body::RevokeToken(_)
-                | Body::RevokeEnrolKey(_)
-                | Body::RevokeMade(_)
-                | Body::RevokePortalToken(_)
-                | Body::RemoveBroker(_)
-                | Body::RecoverFromTheft(_)
-                | Body::DeleteUser(_)
-                | Body::DeleteGroup(_)
-                | Body::SignOutUser(_)
-                | Body::LogOut(_)
-                | Body::LogOutBrowser(_)
-                | Body::ProviderLogout(_)
-                | Body::CutSessions(_)
-                | Body::Expire(_)
-                | Body::RaiseMinVersion(_)
-        ),
-    }
-}
-
-/// A larger transaction can be split, and an exemption would let a team lead pause the cluster with thousands of denies.
-fn restricts_one_object(change: &Apply, after: &State, changes: &Changes) -> bool {
-    match (&change.puts[..], &change.deletes[..], &change.edits[..]) {
-        ([], [_], []) => true,
-        ([], [], [edit]) => edit.disabled == Some(true) && edit.new_name.is_none(),
-        ([put], [], []) => match &put.object {
-            Some(Object::Policy(it)) => after.find::<Policy>(IndexKey::name(&it.name)).is_some_and(|it| it.is_deny()),
-            Some(Object::Group(it)) => it.renamed_from.is_empty() && !adds_members(changes),
-            _ => false,
-        },
-        _ => false,
-    }
-}
-
-/// A command that replaces a group's members does not say who is new; its events do.
-fn adds_members(changes: &Changes) -> bool {
-    changes.events.iter().any(|it| matches!(&it.event, Some(Event::MembersChanged(it)) if !it.added.is_empty()))
-}
-
-/// Applies commands.
-///
-/// **Errors**: the message of a panic. The state and the changes are then incomplete, and must be dropped.
-pub(crate) fn apply(
-    state: &mut State,
-    time_ms: u64,
-    commands: &[Command],
-    changes: &mut Changes,
-) -> Result<Vec<Outcome>, String> {
-    let apply = || {
-        commands.iter().for_each(crate::planted::panic_in);
-        state.apply_all(time_ms, commands, changes)
-    };
-    catch_unwind(AssertUnwindSafe(apply)).map_err(|panic| {
-        let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
-        text.unwrap_or("no message").to_owned()
-    })
-}
-
-/// The name of a command's kind, without its content.
-pub(crate) fn kind_of(body: &Body) -> String {
-    format!("{body:?}").chars().take_while(char::is_ascii_alphanumeric).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    use selvedge_domain::Actor;
-    use selvedge_domain::command::{ChangeGroup, DrainBroker, GroupFields, GroupMembers};
+    use selvedge_domain::command::{Apply, ChangeGroup, DrainBroker, GroupFields, GroupMembers};
     use selvedge_domain::spec::{Edit, Key, Kind};
     use selvedge_domain::testing::{self, NODE, Replica};
+    use selvedge_domain::{Actor, Body};
 
     use super::*;
     use crate::time::clock::SystemClock;
+    use crate::writes::rules::OwnRules;
 
     /// Every trial takes a minute of CPU time.
     #[derive(Default)]
@@ -238,7 +142,7 @@ mod tests {
     fn passes_when_slow(replica: &Replica, actor: Actor, body: Body) -> bool {
         let command = Command::new(actor, NODE, None, body);
         replica.state.check(replica.now_ms, &command).unwrap();
-        judge(&replica.state, replica.now_ms, &command, &SlowCpu::default()) == Verdict::Passed
+        judge(&OwnRules, &replica.state, replica.now_ms, &command, &SlowCpu::default()) == Verdict::Passed
     }
 
     #[test]
@@ -289,7 +193,10 @@ mod tests {
     fn a_panic_is_a_verdict() {
         let body = Body::DrainBroker(DrainBroker { node: 1, draining: true, within_ms: 1 });
         let command = Command::new(Actor::BROKER, 1, None, body);
-        assert_eq!(judge(&State::default(), 1, &command, &SystemClock), Verdict::Panicked("a planted bug".to_owned()));
-        assert_eq!(kind_of(&command.body), "DrainBroker");
+        assert_eq!(
+            judge(&OwnRules, &State::default(), 1, &command, &SystemClock),
+            Verdict::Unfit(Unfit::Panicked("a planted bug".to_owned()))
+        );
+        assert_eq!(command.body.kind(), "DrainBroker");
     }
 }

@@ -1,9 +1,9 @@
-//! Versions of the rules: which one is in force, which ones each broker supports, and what prevents a raise.
+//! Cluster versions: which one each broker supports, and what else only the leader knows before it queues a command.
 //!
-//! Brokers with different builds form one cluster: all decide by the version in force, which is part of the state. A
-//! broker that meets something only a newer build can decide stops before it decides anything.
+//! Brokers of neighbouring releases form one cluster. A version adds commands, fields, tables or events, which the leader
+//! refuses until the upgrade is finalised.
 //!
-//! **Invariant:** no command enters the log that a member is known to be unable to decide.
+//! **Invariant:** the version is raised only if every member has reported that it supports the new one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +29,7 @@ const ANSWERS_WAIT: Duration = Duration::from_secs(2);
 /// A build, as reported by its broker.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Build {
-    /// The newest version of the rules that it supports.
+    /// The newest cluster version that it supports.
     pub(crate) version: u32,
     /// Its name, for display.
     pub(crate) name: String,
@@ -39,11 +39,6 @@ impl Build {
     /// The build of this broker.
     pub(crate) fn own() -> Self {
         Self { version: VERSION, name: selvedge_types::version().to_owned() }
-    }
-
-    /// A reported build; one that reports no version supports the first.
-    pub(crate) fn reported(version: u32, name: String) -> Self {
-        Self { version: version.max(1), name }
     }
 }
 
@@ -60,13 +55,8 @@ impl Core {
         self.reported_by(node, |reported| reported.build.clone())
     }
 
-    /// Returns why a command may not enter the log, as the leader sees it. `layout`: version of the rules needed to
-    /// read its stored bytes.
-    pub(crate) async fn held_back(
-        self: &Arc<Self>,
-        command: &Command,
-        layout: u32,
-    ) -> Result<Option<Rejected>, NoLongerLeader> {
+    /// Returns why a command may not enter the log, as the leader sees it.
+    pub(crate) async fn held_back(self: &Arc<Self>, command: &Command) -> Result<Option<Rejected>, NoLongerLeader> {
         Ok(match command.body {
             Body::RaiseMinVersion(RaiseMinVersion { version }) => {
                 // An earlier attempt may have succeeded, which a new leader has yet to apply.
@@ -75,11 +65,6 @@ impl Core {
                     Err(_) if !self.leads() => return Err(NoLongerLeader),
                     _ => self.not_known_to_all(version),
                 }
-            }
-            // The proposer checks this too, but a compromised one need not.
-            ref body if too_early(&self.published.state(), body, layout).is_some() => {
-                let state = Box::pin(self.linearizable(ANSWERS_WAIT)).await.map_err(|_| NoLongerLeader)?;
-                too_early(&state, body, layout)
             }
             Body::RemoveBroker(RemoveBroker { node })
             | Body::Revoke(Revoke { subject: Some(Subject::Broker(node)) }) => Box::pin(self.needed(node)).await?,
@@ -162,37 +147,6 @@ impl Core {
     }
 }
 
-/// Returns why a command must not be proposed yet: the other brokers may not know it, or the layout in which it is
-/// stored.
-pub(crate) fn too_early(state: &State, body: &Body, layout: u32) -> Option<Rejected> {
-    let version = state.version();
-    // The first command itself sets the initial version.
-    if version >= VERSION || matches!(body, Body::InitCluster(_)) {
-        return None;
-    }
-    let needed = body.since_version().max(layout);
-    (needed > version.max(1)).then(|| not_in_force(needed))
-}
-
-pub(crate) fn not_in_force(version: u32) -> Rejected {
-    let message =
-        format!("this requires cluster version {version}: upgrade all brokers, then run `selvedge cluster finalise`");
-    Rejected::new(RejectedCode::Conflict, message)
-}
-
-/// Reads a command from an entry.
-///
-/// **Errors**: only a newer build can decide it. The log is checked for damage when it is read, so a command that does
-/// not decode is not damaged.
-pub(crate) fn read(bytes: &[u8]) -> Result<Command, Fatal> {
-    let newer = |what| Fatal::Newer { what, known: VERSION };
-    let command = Command::decode(bytes).map_err(|error| newer(error.to_string()))?;
-    match command.needs_version() {
-        needed if needed > VERSION => Err(newer(format!("cluster version {needed}"))),
-        _ => Ok(command),
-    }
-}
-
 /// Checks that this build can continue from a loaded state.
 ///
 /// **Errors**: only a newer build can.
@@ -203,30 +157,4 @@ pub(crate) fn loaded(state: &Result<State, LoadError>) -> Result<(), Fatal> {
         Ok(_) | Err(_) => return Ok(()),
     };
     Err(Fatal::Newer { what, known: VERSION })
-}
-
-#[cfg(test)]
-mod tests {
-    use selvedge_domain::Actor;
-
-    use super::*;
-
-    fn encoded(body: Body) -> Vec<u8> {
-        Command::new(Actor::BROKER, 1, None, body).encode(VERSION).unwrap()
-    }
-
-    #[test]
-    fn a_command_that_only_a_newer_build_can_decide_is_not_read_as_anything_else() {
-        assert!(read(&encoded(Body::Tick(()))).is_ok());
-        let raise = |version| encoded(Body::RaiseMinVersion(RaiseMinVersion { version }));
-        assert!(read(&raise(VERSION)).is_ok());
-        assert_eq!(read(&raise(VERSION + 1)).unwrap_err().code(), "SE0105");
-        // An unknown kind of command, as protobuf encodes it: field 2000, an empty message.
-        let mut later = encoded(Body::Tick(()));
-        later.extend([0x82, 0x7d, 0]);
-        assert_eq!(read(&later).unwrap_err().code(), "SE0105");
-        let mut layout = encoded(Body::Tick(()));
-        layout[0] += 1;
-        assert_eq!(read(&layout).unwrap_err().code(), "SE0105");
-    }
 }

@@ -182,6 +182,8 @@ impl Setup {
             ),
             clock: self.clock.clone(),
             seed: Some(self.place(node) as u64),
+            rules: selvedge_cluster::OwnRules::shared(),
+            is_on_trial: false,
             blocking: Blocking::Threads,
             enforcer: self.enforcer.clone(),
             seeds: BTreeMap::new(),

@@ -92,6 +92,8 @@ impl Setup {
             preset: self.preset,
             transport: self.network.attach(node, &address),
             clock: self.clock.clone(),
+            rules: selvedge_cluster::OwnRules::shared(),
+            is_on_trial: false,
             blocking: Blocking::Inline(Arc::new(move |driver| {
                 drop(tokio::spawn(write_log(driver, sync_time.clone())))
             })),

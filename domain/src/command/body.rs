@@ -333,6 +333,11 @@ impl Body {
         }
     }
 
+    /// The name of its kind, without its content.
+    pub fn kind(&self) -> String {
+        format!("{self:?}").chars().take_while(char::is_ascii_alphanumeric).collect()
+    }
+
     /// The first cluster version that has this kind and all its fields. The leader refuses the command until then.
     pub fn since_version(&self) -> u32 {
         match self {

@@ -21,10 +21,10 @@ use crate::command::{Actor, ActorKind, Body, Command, Rejected, RejectedCode, Su
 use crate::event::{Envelope, Event};
 use crate::history::{Cause, OldRow, Step};
 use crate::id::Id;
-use crate::limits::{JOURNAL_MARK_EVERY, Limit, MEMBERS_ROW_MAX};
+use crate::limits::{Limit, MEMBERS_ROW_MAX};
 use crate::permission::Permission;
 use crate::rows::{self, Members, Row};
-use crate::state::{Changes, IndexKey, JournalRow, Meta, RowChange, State, Table};
+use crate::state::{Changes, IndexKey, Meta, RowChange, State, Table};
 use audit::alert;
 pub(crate) use cluster::epoch::begin_epoch;
 pub use cluster::epoch::{BeginEpoch, Beyond};
@@ -182,6 +182,20 @@ impl<'a> Draft<'a> {
         });
     }
 
+    /// Takes the command's events back, but not their rows.
+    pub fn withhold_events(&mut self) -> Vec<Envelope> {
+        self.state.meta.position = self.begun.counters.position;
+        self.changes.events.split_off(self.begun.events)
+    }
+
+    /// Records an event that was withheld.
+    pub fn announce(&mut self, envelope: Envelope) {
+        let id = Some(self.next_id());
+        self.state.meta.position = id;
+        let (time_ms, proposer) = (self.time_ms, self.proposer);
+        self.changes.events.push(Envelope { id, time_ms, proposer, last: false, ..envelope });
+    }
+
     /// Rows that the command has changed since the last revision of the configuration, with their previous values.
     fn since_revision(&self) -> impl Iterator<Item = (&RowChange, &Option<Arc<[u8]>>)> {
         let (first, covered) = (self.begun.rows, self.begun.revised);
@@ -240,21 +254,12 @@ impl<'a> Draft<'a> {
     pub fn finish(mut self, cause: Cause) {
         self.add_step(cause);
         self.changes.before.clear();
-        let events = &mut self.changes.events[self.begun.events..];
-        if let Some(last) = events.last_mut() {
+        if let Some(last) = self.changes.events[self.begun.events..].last_mut() {
             last.last = true;
         }
-        for envelope in events {
-            let bytes = envelope.encode_to_vec();
-            let seq = envelope.id.unwrap_or_default().seq;
-            let journal_hash = &mut self.state.meta.journal_hash;
-            let hash = Envelope::chain(journal_hash, &bytes);
-            journal_hash.clear();
-            journal_hash.extend_from_slice(&hash);
-            if seq.is_multiple_of(JOURNAL_MARK_EVERY) {
-                self.changes.journal_marks.push((seq, hash));
-            }
-            self.changes.journal.push(JournalRow { seq, bytes });
+        for at in self.begun.events..self.changes.events.len() {
+            let envelope = &self.changes.events[at];
+            self.state.chain_event(envelope.id.unwrap_or_default().seq, envelope.encode_to_vec(), self.changes);
         }
     }
 

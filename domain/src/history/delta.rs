@@ -2,7 +2,6 @@
 //!
 //! **Shape:** a sequence of varints `length << 1`, followed by that many bytes; and `length << 1 | 1`, followed by a
 //! varint offset into the new value.
-//! **Invariant:** the encoding is part of the rules, because every broker must get the same hash of a record.
 
 use prost::encoding::{decode_varint, encode_varint};
 

@@ -13,9 +13,6 @@ use crate::{Id, RowChange, State};
 /// Why the state at a time is not known. Times are in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unknown {
-    /// The cluster version has no history.
-    #[error("history is recorded from cluster version 5: upgrade all brokers, then run `selvedge cluster finalise`")]
-    NotRecorded,
     /// The time is before the first record.
     #[error("history begins at {}", text(*.0))]
     NotBegun(u64),
@@ -85,7 +82,7 @@ pub fn state_at(present: &State, at_ms: u64, records: impl Iterator<Item = Vec<u
     let mut past = present.as_of(at_ms);
     undo.apply(&mut past);
     past.meta.history = Some(chain.head);
-    Ok(past)
+    Ok(if past.needs_conversion() { past.migrated() } else { past })
 }
 
 impl<I: Iterator<Item = Vec<u8>>> Chain<I> {
@@ -97,7 +94,7 @@ impl<I: Iterator<Item = Vec<u8>>> Chain<I> {
     /// The next older record, if it is later than a time.
     pub fn next_after(&mut self, at_ms: u64) -> Result<Option<Visited>, Unknown> {
         match self.head.number {
-            0 => Err(Unknown::NotRecorded),
+            0 => Err(Unknown::Missing(0)),
             _ if self.head.time_ms <= at_ms => Ok(None),
             1 => Err(Unknown::NotBegun(self.head.time_ms.min(self.floor_ms))),
             _ => self.read().map(Some),
@@ -171,14 +168,7 @@ impl State {
 
     /// Replaces rows without a command, to look at another state. Each row must be valid, and be given once.
     pub fn overwrite(&mut self, rows: &[RowChange], position: Id) {
-        let rows = || rows.iter().filter_map(|row| Some((Table::from_number(row.table)?, row)));
-        // All go first, because a name may pass from one to another.
-        for (table, row) in rows() {
-            self.put_stored(table, &row.key, None);
-        }
-        for (table, row) in rows().filter(|(_, row)| row.value.is_some()) {
-            self.put_stored(table, &row.key, row.value.clone());
-        }
+        self.put_all(rows).expect("the rows are valid");
         self.meta.position = Some(position);
     }
 }

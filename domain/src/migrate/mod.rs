@@ -6,17 +6,20 @@
 
 mod layout_1;
 pub(crate) mod revisions;
+mod tail;
 #[cfg(test)]
 mod tests;
 mod version_2;
 mod version_4;
 mod version_5;
 
+pub use tail::{Mismatch, Tail};
+
 use crate::command::DecodeError;
+use crate::decide::Draft;
 use crate::decide::policy::revision;
-use crate::decide::{Draft, VERSION};
 use crate::rows::Cluster;
-use crate::{Actor, Changes, Command, Event, State};
+use crate::{Changes, Command, Event, State};
 
 /// Decodes a command from the log or a backup of any release.
 ///
@@ -29,14 +32,10 @@ pub fn stored_command(bytes: &[u8]) -> Result<Command, DecodeError> {
 }
 
 impl State {
-    /// This state at the newest cluster version. Its position counts the migration's events, which are in no journal.
+    /// This state with its rows at the newest cluster version. Only for reading: no entry leads to it.
     pub fn migrated(&self) -> Self {
         let mut state = self.clone();
-        if self.version() < VERSION
-            && let Some(cluster) = self.cluster()
-        {
-            raise(&mut Draft::by(&mut state, &mut Changes::default(), 0, 0, Actor::BROKER), cluster, VERSION);
-        }
+        state.migrate_quietly(&mut Changes::default());
         state
     }
 }

@@ -55,6 +55,24 @@ pub struct Changes {
     pub(crate) before: Vec<Option<Arc<[u8]>>>,
 }
 
+impl Changes {
+    /// The size of all keys, rows, events and records.
+    pub fn bytes(&self) -> usize {
+        let rows = self.rows.iter().map(|row| row.key.len() + row.value.as_ref().map_or(0, |value| value.len()));
+        rows.chain(self.journal.iter().chain(&self.history).map(|row| row.bytes.len())).sum()
+    }
+
+    /// Adds later changes.
+    pub(crate) fn append(&mut self, later: Self) {
+        self.rows.extend(later.rows);
+        self.journal.extend(later.journal);
+        self.journal_marks.extend(later.journal_marks);
+        self.events.extend(later.events);
+        self.compact_journal_upto = later.compact_journal_upto.or(self.compact_journal_upto);
+        self.history.extend(later.history);
+    }
+}
+
 /// Keeps only the last change of each row, in key order: what a replica has to write.
 pub fn last_changes(mut rows: Vec<RowChange>) -> Vec<RowChange> {
     rows.reverse();
@@ -89,12 +107,15 @@ pub struct Meta {
     /// The journal begins after this sequence number.
     #[prost(uint64, tag = "7")]
     pub journal_compacted: u64,
-    /// The end of the history. Since version 5.
+    /// The end of the history.
     #[prost(message, optional, tag = "8")]
     pub history: Option<history::Head>,
-    /// See [`State::history_audited`]. Since version 5.
+    /// See [`State::history_audited`].
     #[prost(uint64, tag = "9")]
     pub history_audited: u64,
+    /// The last entry applied.
+    #[prost(message, optional, tag = "10")]
+    pub entry: Option<crate::entry::Name>,
 }
 
 impl Meta {
@@ -110,6 +131,7 @@ impl Meta {
             journal_compacted: self.journal_compacted,
             history: None,
             history_audited: self.history_audited,
+            entry: self.entry,
         }
     }
 }
@@ -216,8 +238,23 @@ impl State {
     ///
     /// `time_ms` is the leader's timestamp of the entry.
     pub fn apply(&mut self, time_ms: u64, command: &Command, changes: &mut Changes) -> Outcome {
+        self.apply_one(time_ms, command, changes, decide::decide)
+    }
+
+    /// Rejects a command without deciding it, so that its retries are rejected too.
+    pub fn refuse(&mut self, time_ms: u64, command: &Command, why: Rejected, changes: &mut Changes) -> Outcome {
+        self.apply_one(time_ms, command, changes, |_, _| Err(why))
+    }
+
+    fn apply_one(
+        &mut self,
+        time_ms: u64,
+        command: &Command,
+        changes: &mut Changes,
+        decide: impl FnOnce(&mut Draft, &Command) -> Result<(), Rejected>,
+    ) -> Outcome {
         let mut memory = Memory::default();
-        let outcome = self.apply_with(&mut memory, time_ms, command, changes);
+        let outcome = self.apply_with(&mut memory, time_ms, command, changes, decide);
         memory.write(self, &mut changes.rows);
         self.close_record(changes, 0);
         outcome
@@ -236,20 +273,27 @@ impl State {
                 // Registration reads the clients' rows.
                 memory.write(self, &mut changes.rows);
             }
-            outcomes.push(self.apply_with(&mut memory, time_ms, command, changes));
+            outcomes.push(self.apply_with(&mut memory, time_ms, command, changes, decide::decide));
         }
         memory.write(self, &mut changes.rows);
         self.close_record(changes, 0);
         outcomes
     }
 
-    fn apply_with(&mut self, memory: &mut Memory, time_ms: u64, command: &Command, changes: &mut Changes) -> Outcome {
+    fn apply_with(
+        &mut self,
+        memory: &mut Memory,
+        time_ms: u64,
+        command: &Command,
+        changes: &mut Changes,
+        decide: impl FnOnce(&mut Draft, &Command) -> Result<(), Rejected>,
+    ) -> Outcome {
         if let Some(outcome) = memory.before(self, command) {
             return outcome;
         }
         let before = self.position();
         let mut draft = Draft::new(self, changes, time_ms, command);
-        let outcome = match decide::decide(&mut draft, command) {
+        let outcome = match decide(&mut draft, command) {
             Ok(()) => {
                 let position = draft.state.position();
                 Outcome::Done { position, ids: std::mem::take(&mut draft.ids), unchanged: position == before }
@@ -499,6 +543,30 @@ impl State {
         old
     }
 
+    /// Writes or deletes rows in stored form, each given once.
+    ///
+    /// **Errors**: the table of a row that cannot be decoded. The state must then be dropped.
+    pub(crate) fn put_all(&mut self, rows: &[RowChange]) -> Result<(), Table> {
+        let mut added = Vec::new();
+        for (table, row) in rows.iter().filter_map(|row| Some((Table::from_number(row.table)?, row))) {
+            let index_of = |value: &Arc<[u8]>| table.index_of(value).map_err(|_| table);
+            let after = row.value.as_ref().map_or(Ok(Vec::new()), index_of)?;
+            let old = self.set(table, &row.key, row.value.clone());
+            let last = table.index_tag_last();
+            if old.as_ref().zip(row.value.as_ref()).is_some_and(|(old, new)| upto(old, last) == upto(new, last)) {
+                continue;
+            }
+            let before = old.as_ref().map_or(Ok(Vec::new()), index_of)?;
+            self.remove_index(table, &row.key, difference(&before, &after));
+            added.push((table, &row.key, before, after));
+        }
+        // Last, because a name may pass from one row to another.
+        for (table, key, before, after) in added {
+            self.add_index(table, key, difference(&after, &before));
+        }
+        Ok(())
+    }
+
     fn set(&mut self, table: Table, key: &[u8], value: Option<Arc<[u8]>>) -> Option<Arc<[u8]>> {
         if let Some(value) = &value {
             self.hash.add_hash(self.known.write(table as u8, key, value));
@@ -532,7 +600,12 @@ impl State {
 
     /// Updates the index entries of a row.
     fn set_index(&mut self, table: Table, key: &[u8], before: &[IndexKey], after: &[IndexKey]) {
-        for index in difference(before, after) {
+        self.remove_index(table, key, difference(before, after));
+        self.add_index(table, key, difference(after, before));
+    }
+
+    fn remove_index<'a>(&mut self, table: Table, key: &[u8], indexes: impl Iterator<Item = &'a IndexKey>) {
+        for index in indexes {
             let place = Place::of(table, index);
             if let IndexKey::Listed(_) = index {
                 let block = (place, Block::of(key));
@@ -544,7 +617,10 @@ impl State {
                 self.index.remove(&place);
             }
         }
-        for index in difference(after, before) {
+    }
+
+    fn add_index<'a>(&mut self, table: Table, key: &[u8], indexes: impl Iterator<Item = &'a IndexKey>) {
+        for index in indexes {
             let place = Place::of(table, index);
             if let IndexKey::Listed(_) = index {
                 *self.lists.entry((place, Block::of(key))).or_default() += 1;

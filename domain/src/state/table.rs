@@ -38,6 +38,13 @@ macro_rules! tables {
                 name
             }
 
+            /// See [`Row::INDEX_TAG_LAST`].
+            pub(crate) fn index_tag_last(self) -> u32 {
+                match self {
+                    $(Self::$name => <$row>::INDEX_TAG_LAST,)*
+                }
+            }
+
             /// Secondary index keys of a stored row; also checks that it can be decoded.
             pub(crate) fn index_of(self, value: &Arc<[u8]>) -> Result<Vec<IndexKey>, prost::DecodeError> {
                 use prost::Message as _;

@@ -134,6 +134,14 @@ impl StateStore {
     ///
     /// **Errors:** [`Error::MetaDamaged`] if events are missing.
     pub fn open(engine: Arc<dyn Engine>) -> Result<StateStore, Error> {
+        let store = Self::open_with_stored_tail(engine)?;
+        store.drop_stored_tail()?;
+        Ok(store)
+    }
+
+    /// Opens the state, and keeps the *stored tail*: the events that were written before a crash, but whose rows were
+    /// not. [`StateStore::drop_stored_tail`] or an install must precede the first write.
+    pub fn open_with_stored_tail(engine: Arc<dyn Engine>) -> Result<StateStore, Error> {
         let side = side_of(&*engine)?;
         let bounds = bounds(&*engine)?;
         let store = StateStore {
@@ -145,21 +153,34 @@ impl StateStore {
             writing: Writing::default(),
         };
         store.clear(other(side))?;
-        // Rows after the end of the journal are not part of it, and neither are rows that an install was about to
-        // delete.
-        let is_empty = bounds.last == bounds.compacted;
-        let over_from = if is_empty { 0 } else { bounds.last + 1 };
-        if last_seq(&*store.engine, Space::Journal)? >= Some(over_from) {
-            let mut batch = WriteBatch::new();
-            batch.delete_range(Space::Journal, over_from.to_be_bytes(), END);
-            store.put(batch, false)?;
-        }
         let there = last_seq(&*store.engine, Space::Journal)?.max(last_seq(&*store.engine, Space::Fetched)?);
-        if !is_empty && there < Some(bounds.last) {
+        if bounds.last != bounds.compacted && there < Some(bounds.last) {
             let why = format!("its last event is {}, but event {} was written", there.unwrap_or(0), bounds.last);
             return Err(Error::MetaDamaged { what: "journal", why });
         }
         Ok(store)
+    }
+
+    /// Reads the stored tail.
+    pub fn stored_tail(&self) -> Result<Vec<JournalRow>, Error> {
+        stored_tail(&*self.engine)
+    }
+
+    /// The sequence number at which the journal ends, with its stored tail.
+    pub fn stored_journal_end(&self) -> Result<u64, Error> {
+        Ok(last_seq(&*self.engine, Space::Journal)?.unwrap_or(0).max(self.journal_bounds()?.last))
+    }
+
+    /// Deletes the stored tail, and any events that an install was about to delete.
+    pub fn drop_stored_tail(&self) -> Result<(), Error> {
+        let bounds = self.journal_bounds()?;
+        let over_from = if bounds.last == bounds.compacted { 0 } else { bounds.last + 1 };
+        if last_seq(&*self.engine, Space::Journal)? >= Some(over_from) {
+            let mut batch = WriteBatch::new();
+            batch.delete_range(Space::Journal, over_from.to_be_bytes(), END);
+            self.put(batch, false)?;
+        }
+        Ok(())
     }
 
     /// Writes the journal rows of an apply batch and queues the rest, which is written by the next
@@ -273,6 +294,12 @@ impl StateStore {
     pub fn meta(&self) -> Result<Option<Vec<u8>>, Error> {
         let _side = self.settle(false)?;
         self.engine.read(Space::StateMeta, META)
+    }
+
+    /// One row, as of the last write.
+    pub fn row(&self, table: u8, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+        let side = self.settle(false)?;
+        self.engine.read(*side, &[&[table], key].concat())
     }
 
     /// Visits all rows in order of table and key.
@@ -512,6 +539,17 @@ fn side_of(view: &dyn View) -> Result<Space, Error> {
 /// The active side, the meta, and the last sequence number of the journal.
 pub(crate) fn head(view: &dyn View) -> Result<(Space, Option<Vec<u8>>, u64), Error> {
     Ok((side_of(view)?, view.read(Space::StateMeta, META)?, bounds(view)?.last))
+}
+
+/// The events after the end of the journal.
+pub(crate) fn stored_tail(view: &dyn View) -> Result<Vec<JournalRow>, Error> {
+    let mut rows = Vec::new();
+    view.iterate(Space::Journal, &(bounds(view)?.last + 1).to_be_bytes(), None, &mut |key, value| {
+        let Ok(seq) = key.try_into().map(u64::from_be_bytes) else { return ControlFlow::Break(()) };
+        rows.push(JournalRow { seq, bytes: value.to_vec() });
+        ControlFlow::Continue(())
+    })?;
+    Ok(rows)
 }
 
 fn compacted(view: &dyn View) -> Result<u64, Error> {

@@ -31,7 +31,7 @@ use selvedge_broker_audit::{AdminChange, clipped};
 use selvedge_broker_core::background;
 use selvedge_broker_core::issuer::Seal;
 use selvedge_cluster::piece::Cursor;
-use selvedge_domain::{Feature, State, rolled_back};
+use selvedge_domain::{State, rolled_back};
 use selvedge_proto::jobs;
 use selvedge_storage::room::Usage;
 use tokio::fs;
@@ -358,7 +358,7 @@ impl Backups {
         let changed = context.cluster.state().ca().filter(|ca| ca.revision > 1 && ca.changed_ms <= now_ms);
         let lacks_ca =
             changed.is_some_and(|ca| !files.iter().any(|file| (ca.changed_ms..=now_ms).contains(&file.time_ms)));
-        let lacks_base = context.cluster.state().supports(Feature::History) && self.cursor().is_none();
+        let lacks_base = self.cursor().is_none();
         has_failed || lacks_ca || lacks_base || retention::is_due(&times_of(&files), now_ms, self.interval_ms())
     }
 

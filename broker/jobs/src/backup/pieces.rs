@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use selvedge_cluster::piece::{Collected, Cursor};
-use selvedge_domain::Feature;
 use selvedge_proto::{jobs, private_file, state_file};
 use serde::{Deserialize, Serialize};
 use tokio::fs;
@@ -86,7 +85,7 @@ impl Backups {
     async fn store_recent(self: &Arc<Self>, context: &Arc<JobsContext>) -> Result<bool, Error> {
         let mut stored_at = self.piece_stored_at.lock().await;
         let state = context.cluster.state();
-        if !state.supports(Feature::History) || !self.has_key(&state) || state.rolled_back_ms().is_some() {
+        if !self.has_key(&state) || state.rolled_back_ms().is_some() {
             return Ok(false);
         }
         let Some(cursor) = self.cursor() else {

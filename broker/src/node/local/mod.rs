@@ -51,18 +51,12 @@ pub struct Recovered {
 
 #[derive(Serialize, Deserialize)]
 enum Request {
-    Finalise,
     RecoverOwner { user_name: String },
     RewindTime,
     Ca(Box<CaRequest>),
     PreviewEmergency(Theft),
     Emergency(Theft, Box<Successor>),
     Offline(Option<OfflineOrder>),
-}
-
-/// Finalises an upgrade to the cluster version that the other requests need, unless the cluster has it already.
-pub async fn finalise(data_dir: &Path) -> Result<(), Error> {
-    ask(data_dir, &Request::Finalise).await
 }
 
 /// Asks the running broker for an owner's token, with which to invite `user_name`.

@@ -9,8 +9,8 @@ use selvedge_broker_edge::OrderError;
 use selvedge_broker_web::ca::{self, emergency};
 use selvedge_broker_web::{Context, Hook, Problem, serve_stale_reads};
 use selvedge_cluster::{Cluster, ProposeError, Skew};
-use selvedge_domain::command::{BrokerKey, RaiseMinVersion, RecoverOwner, RewindTime};
-use selvedge_domain::rows::{BrokerRole, User};
+use selvedge_domain::command::{BrokerKey, RecoverOwner, RewindTime};
+use selvedge_domain::rows::User;
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::words::span;
 use selvedge_domain::{Asker, Body, State};
@@ -28,8 +28,6 @@ const FRESH_WAIT: Duration = Duration::from_secs(10);
 const ERROR_PAUSE: Duration = Duration::from_millis(500);
 /// How far time may go back beyond the creation of the CA: enough for a setup in the wrong time zone.
 const BEFORE_SETUP_MS_MAX: u64 = 86_400_000;
-/// The cluster version that introduced these requests.
-const SINCE_VERSION: u32 = 4;
 
 /// Why a request is refused.
 #[derive(Debug, thiserror::Error)]
@@ -42,13 +40,6 @@ enum Error {
     NoMajority(#[source] selvedge_cluster::Error),
     #[error("cannot read the CA's certificate: {0}")]
     Authority(#[from] selvedge_proto::identity::Error),
-    #[error(
-        "this requires cluster version 4: upgrade all brokers, then repeat the command with `--finalise`, \
-         after which older releases no longer start"
-    )]
-    NotFinalised,
-    #[error("run `--finalise` on a voter that has the `web` role")]
-    NotWeb,
     #[error(transparent)]
     Propose(#[from] ProposeError),
 }
@@ -97,7 +88,6 @@ impl Server {
         let text = |error: Error| error.to_string();
         let detail = |problem: Problem| problem.detail;
         match request {
-            Request::Finalise => socket::send(&mut stream, &self.finalise(uid).await.map_err(text)).await,
             Request::RecoverOwner { user_name } => {
                 socket::send(&mut stream, &self.recover_owner(uid, &user_name).await.map_err(text)).await
             }
@@ -117,18 +107,6 @@ impl Server {
                 socket::send(&mut stream, &reply.await.map_err(detail)).await
             }
         }
-    }
-
-    async fn finalise(&self, uid: u32) -> Result<(), Error> {
-        let state = self.newest().await?;
-        if state.version() >= SINCE_VERSION {
-            return Ok(());
-        }
-        if !state.broker(self.cluster.node()).is_some_and(|own| own.has(BrokerRole::Web)) {
-            return Err(Error::NotWeb);
-        }
-        let body = Body::RaiseMinVersion(RaiseMinVersion { version: SINCE_VERSION });
-        self.propose(uid, "cluster.raise_version", body).await
     }
 
     async fn recover_owner(&self, uid: u32, user_name: &str) -> Result<Recovered, Error> {
@@ -209,9 +187,6 @@ impl Server {
 
     async fn propose(&self, uid: u32, action: &str, body: Body) -> Result<(), Error> {
         let before = self.cluster.state();
-        if body.since_version() > before.version() {
-            return Err(Error::NotFinalised);
-        }
         let result = self.cluster.propose(Asker::BROKER, body, None).await;
         let outcome = match &result {
             Ok(_) => "done",

@@ -257,12 +257,12 @@ fn show(restored: &Restored, of: &OfBroker, token: Option<&str>) -> anyhow::Resu
     }
     for it in &restored.left_out {
         output::line(format_args!(
-            "left out  entry {}: `{}` by {} at {}, because it panics: {} (SE0107)",
+            "left out  entry {}: `{}` by {} at {}: {} (SE0129)",
             it.index,
             it.command,
             it.actor,
             output::moment(it.time_ms),
-            output::clean(&it.panic)
+            output::clean(&it.reason)
         ))?;
     }
     output::line(match restored.holds {

@@ -45,7 +45,7 @@ pub(super) mod tests {
 
     pub fn standing(term: u64, index: u64) -> wire::Standing {
         let vote = Some(wire::Vote { term, node: 1, committed: false });
-        wire::Standing { vote, last: Some(wire::LogId { term, node: 1, index }), suspect: false, copied: false }
+        wire::Standing { vote, last: Some(wire::LogId { term, node: 1, index }), version: 6, ..Default::default() }
     }
 
     pub fn memory(voted: u64, term: u64, index: u64) -> wire::Memory {

@@ -23,6 +23,7 @@
 mod memory;
 #[cfg(test)]
 mod tests;
+mod unconverted;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -32,12 +33,14 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
 use prost::Message as _;
+use selvedge_domain::decide::VERSION;
 use selvedge_proto::peer as wire;
 use selvedge_proto::peer::raft_client::RaftClient;
 use selvedge_storage::log::{self, Log};
 use tokio::sync::watch;
 use tonic::{Code, Request, Status};
 
+use crate::conversion::Conversion;
 use crate::core::Core;
 use crate::error::Fatal;
 use crate::membership::is_one_of_two;
@@ -77,6 +80,7 @@ struct Inner {
     copied: AtomicBool,
     clock: Arc<dyn Clock>,
     fatal: watch::Sender<Option<Fatal>>,
+    conversion: Arc<Conversion>,
     members: OnceLock<Members>,
     peers: Mutex<Peers>,
     /// This process has contacted all voters and met a majority.
@@ -93,6 +97,17 @@ struct Peers {
     nodes: BTreeMap<u64, Peer>,
     /// Some memory has changed and is not saved yet.
     changed: bool,
+    /// Who is to convert what an earlier release stored.
+    choice: Option<wire::Choice>,
+    /// When a broker of such a release was last refused, boot clock in milliseconds.
+    older_ms: Option<u64>,
+}
+
+impl Peers {
+    fn memories(&self) -> wire::Memories {
+        let nodes = self.nodes.iter().map(|(node, peer)| wire::Remembered { node: *node, memory: Some(peer.memory) });
+        wire::Memories { nodes: nodes.collect(), choice: self.choice }
+    }
 }
 
 #[derive(Default)]
@@ -133,13 +148,14 @@ impl Acquaintances {
         copied: bool,
         clock: Arc<dyn Clock>,
         fatal: watch::Sender<Option<Fatal>>,
+        conversion: Arc<Conversion>,
     ) -> Self {
         let noted = log.note().and_then(|note| wire::Memories::decode(&*note).ok()).unwrap_or_default();
         let nodes = noted.nodes.into_iter().map(|noted| {
             let peer = Peer { memory: noted.memory.unwrap_or_default(), ..Peer::default() };
             (noted.node, peer)
         });
-        let peers = Peers { nodes: nodes.collect(), changed: false };
+        let peers = Peers { nodes: nodes.collect(), changed: false, choice: noted.choice, older_ms: None };
         Self {
             inner: Arc::new(Inner {
                 own,
@@ -148,6 +164,7 @@ impl Acquaintances {
                 copied: AtomicBool::new(copied),
                 clock,
                 fatal,
+                conversion,
                 members: OnceLock::new(),
                 peers: Mutex::new(peers),
                 welcome: AtomicBool::new(false),
@@ -178,10 +195,16 @@ impl Acquaintances {
         });
         wire::Standing {
             vote,
-            last: log.bounds().last.map(|last| convert::log_id(&convert::stored_log_id_back(&last))),
+            last: self.last(),
             suspect: log.suspect().is_some(),
             copied: self.is_copy(),
+            version: VERSION,
+            unconverted: self.own_unconverted(),
         }
+    }
+
+    fn last(&self) -> Option<wire::LogId> {
+        self.inner.log.bounds().last.map(|last| convert::log_id(&convert::stored_log_id_back(&last)))
     }
 
     /// Returns true if the data directory is a copy that has not caught up yet.
@@ -232,6 +255,7 @@ impl Acquaintances {
     /// Compares reports with a broker. One that may lack the end of its log is met only once Raft is `ready` to resend
     /// it.
     fn meet(&self, peer: u64, standing: wire::Standing, of_us: &wire::Memory, ready: bool) -> Result<(), Status> {
+        self.refuse_older(peer, &standing)?;
         self.inner.peers.lock().nodes.entry(peer).or_default().copied = standing.copied;
         self.told(peer, &standing, of_us)?;
         let mut peers = self.inner.peers.lock();
@@ -475,9 +499,7 @@ impl Acquaintances {
             return;
         }
         peers.nodes.retain(|node, _| members.contains(node));
-        let nodes = peers.nodes.iter();
-        let nodes = nodes.map(|(node, peer)| wire::Remembered { node: *node, memory: Some(peer.memory) }).collect();
-        self.inner.log.save_note(wire::Memories { nodes }.encode_to_vec());
+        self.inner.log.save_note(peers.memories().encode_to_vec());
     }
 
     /// Returns true if this process has contacted all voters, has met a majority of them, and is not in doubt.
@@ -528,7 +550,9 @@ impl Acquaintances {
 
     /// Returns true if this broker may stand for election.
     fn may_stand(&self, membership: &Membership) -> bool {
-        self.is_welcome(membership) && self.may_follow(membership, end(&self.standing()))
+        self.is_welcome(membership)
+            && self.may_follow(membership, end(&self.standing()))
+            && !self.inner.conversion.is_pending()
     }
 
     /// Returns true if this broker may vote for a candidate whose log ends at `candidate`.
@@ -575,7 +599,7 @@ pub(crate) async fn keep(core: Arc<Core>) {
         if in_doubt && !acquaintances.inner.looking.swap(true, Ordering::AcqRel) {
             core.tasks.spawn(look_into(core.clone()));
         }
-        let anew = in_doubt || acquaintances.may_lack();
+        let anew = in_doubt || acquaintances.may_lack() || core.conversion.is_pending();
         // Learners too: a broker that was away may not know the current leader. One that does not answer delays no
         // other.
         for node in core.members().into_iter().filter(|node| *node != core.node) {

@@ -70,6 +70,11 @@ impl Updater {
         set(&self.reached, targets);
     }
 
+    /// Returns true while the installer tries a release, and may still switch back to the previous one.
+    pub fn is_installing(&self) -> bool {
+        self.status.borrow().progress.as_ref().is_some_and(|progress| progress.stage == Stage::Installing)
+    }
+
     /// What to report to the brokers.
     pub fn status(&self) -> watch::Receiver<Status> {
         self.status.subscribe()
