@@ -20,6 +20,7 @@ mod release_version;
 mod row;
 mod sha256;
 mod span;
+pub mod supported;
 pub mod target;
 mod version;
 
