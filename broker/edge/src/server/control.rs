@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::future::OptionFuture;
+use futures::future::{FutureExt as _, OptionFuture};
 use futures::stream::{BoxStream, StreamExt as _};
 use selvedge_broker_audit::clipped;
 use selvedge_broker_core::overload::Level;
@@ -22,6 +22,8 @@ use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::Kind;
 use selvedge_proto::relay::{Machine, MachineBuild};
 use selvedge_proto::tls::known_authority;
+use selvedge_types::supported::{self, TooOld};
+use tokio::sync::oneshot;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::destinations::Destinations;
@@ -46,6 +48,8 @@ const LINGER: Duration = Duration::from_millis(500);
 /// Minimum interval between two certificates of one end. Each is a row in the log's state for weeks, and the old one stays
 /// valid: an end that renewed all the time would fill every broker's memory.
 pub(crate) const RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(600);
+/// Minimum interval between two log lines about a machine that is too old. It retries every few seconds.
+pub(crate) const TOO_OLD_LOG_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Maximum length of the build that a machine reports; the rest is dropped.
 const BUILD_CHARS_MAX: usize = 64;
 /// The same for its way and its trouble.
@@ -76,8 +80,13 @@ impl control_server::Control for ControlService {
         attached.asked.cancel();
         let speaks_for_many = matches!(attached.peer.id.kind(), Kind::Gateway | Kind::Web);
         let (out, sent) = Outbox::channel(if speaks_for_many { GATEWAY_QUEUE_MAX } else { CONTROL_QUEUE_MAX });
-        selvedge_proto::spawn(serve(self.0.clone(), attached, subject, request.into_inner(), out));
-        Ok(Response::new(sent.map(|message| FromBroker { message: Some(*message) }).map(Ok).boxed()))
+        let (refuse_build, too_old) = oneshot::channel();
+        selvedge_proto::spawn(serve(self.0.clone(), attached, subject, request.into_inner(), out, refuse_build));
+        let messages = sent.map(|message| Ok(FromBroker { message: Some(*message) }));
+        // Every release shows the text of a status and retries later. `Upgrade` would blame the protocol version.
+        let refusal = too_old.into_stream().filter_map(|too_old| std::future::ready(too_old.ok()));
+        let refusal = refusal.map(|too_old| Err(Status::failed_precondition(too_old.to_string())));
+        Ok(Response::new(messages.chain(refusal).boxed()))
     }
 }
 
@@ -97,9 +106,16 @@ async fn first_hello(incoming: &mut Streaming<FromEnd>) -> Option<Hello> {
     }
 }
 
-async fn serve(edge: Arc<Edge>, attached: Attached, subject: Id, mut incoming: Streaming<FromEnd>, out: Outbox) {
+async fn serve(
+    edge: Arc<Edge>,
+    attached: Attached,
+    subject: Id,
+    mut incoming: Streaming<FromEnd>,
+    out: Outbox,
+    refuse_build: oneshot::Sender<TooOld>,
+) {
     let (connection, source) = (attached.connection.clone(), attached.source);
-    match greet(&edge, attached, subject, &mut incoming, out).await {
+    match greet(&edge, attached, subject, &mut incoming, out, refuse_build).await {
         Ok((end, features, presence)) => {
             tracing::debug!(end = %end.peer.id, %source, stream = end.number, "control stream attached");
             run(&edge, &end, features, presence, &mut incoming).await;
@@ -128,6 +144,7 @@ async fn greet(
     subject: Id,
     incoming: &mut Streaming<FromEnd>,
     out: Outbox,
+    refuse_build: oneshot::Sender<TooOld>,
 ) -> Result<(Arc<End>, Features, Option<Presence>), &'static str> {
     let hello = first_hello(incoming).await.ok_or("no_hello")?;
     let answer = |message| {
@@ -137,6 +154,17 @@ async fn greet(
     if hello.protocol_min > *PROTOCOL.end() || hello.protocol_max < *PROTOCOL.start() {
         answer(Out::Upgrade(Upgrade { protocol_min: *PROTOCOL.start(), protocol_max: *PROTOCOL.end() }));
         return Err("upgrade");
+    }
+    if let Err(too_old) = supported::check(&hello.build) {
+        if edge.too_old_logged.begin(subject, Instant::now()) {
+            tracing::warn!(
+                end = %attached.peer.id, source = %attached.source.ip(), build = printable_build(&hello.build),
+                "refused a machine that is older than {}: upgrade it", supported::OLDEST
+            );
+        }
+        // Fails only if the stream has ended.
+        let _ = refuse_build.send(too_old);
+        return Err("too_old");
     }
     let kind = attached.peer.id.kind();
     if hello.role != kind.as_str() {

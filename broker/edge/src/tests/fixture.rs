@@ -524,6 +524,7 @@ pub(super) fn hello(member: &Member, stream: u64) -> Hello {
     Hello {
         protocol_min: 1,
         protocol_max: 1,
+        build: selvedge_types::version().into(),
         role: member.kind.as_str().into(),
         stream,
         grants: member.grants.clone(),

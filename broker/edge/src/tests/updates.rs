@@ -16,7 +16,7 @@ use crate::FleetScope;
 
 async fn attach_client(broker: &TestBroker) -> Attached {
     let hello = Hello {
-        build: "0.0.1".into(),
+        build: "0.5.0".into(),
         platform: "linux".into(),
         update: Some(UpdateStatus::default()),
         ..hello(&broker.client, 1)
@@ -42,22 +42,22 @@ async fn clients_are_told_of_a_package_unless_it_is_above_the_broker_or_their_ta
     let broker = start_broker().await;
     let publish =
         |version: &str| broker.edge.set_client_packages([("linux".to_owned(), version.parse().unwrap())].into());
-    publish("0.0.2");
+    publish("0.5.1");
     let mut client = attach_client(&broker).await;
     let offer = next_offer(&mut client).await;
-    assert!(offer.version == "0.0.2" && offer.attempt == 0 && offer.download_url.ends_with("/download"), "{offer:?}");
+    assert!(offer.version == "0.5.1" && offer.attempt == 0 && offer.download_url.ends_with("/download"), "{offer:?}");
     publish("999.0.0");
     assert_eq!(next_offer(&mut client).await, UpdateOffer::default());
-    publish("0.0.2");
+    publish("0.5.1");
     assert_eq!(next_offer(&mut client).await, offer);
-    start(&broker, "0.0.1");
+    start(&broker, "0.5.0");
     assert_eq!(next_offer(&mut client).await, UpdateOffer::default());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_offer_is_withdrawn_without_a_lease_and_by_a_pause() {
     let broker = start_broker().await;
-    start(&broker, "0.0.2");
+    start(&broker, "0.5.1");
     let group = UpdateGroup::CLIENTS;
     let revision = broker.edge.ground.state().update_plan(group).revision;
     let begin = BeginAttempts { machines: vec![Subject::Device(broker.client.id).into()], cohosted: Vec::new() };
@@ -85,7 +85,7 @@ async fn the_fleet_has_each_machines_version_status_and_sessions() {
     let all = broker.edge.fleet(FleetScope::All).await;
     let laptop = &all.machines[&broker.client.id];
     assert!(laptop.has_sessions && all.unanswered.is_empty());
-    assert_eq!(laptop.build, "0.0.1");
+    assert_eq!(laptop.build, "0.5.0");
     assert_eq!(laptop.update.as_ref().unwrap().reason, "disk?full");
     let servers = broker.edge.fleet(FleetScope::Servers).await;
     assert_eq!(servers.machines.len(), 1);
