@@ -53,8 +53,8 @@ impl Verdicts {
         (principal, endpoint, context): (Principal, &Endpoint, &Context),
         decide: impl FnOnce() -> Verdict,
     ) -> Verdict {
-        // The groups' rows are not compared. Under the first rules, the policy revision does not change if one is deleted.
-        if indexes.policies.reads_group_names() || state.version() < 2 {
+        // The groups' rows are not compared.
+        if indexes.policies.reads_group_names() {
             return decide();
         }
         // Nor are the phone settings.
@@ -121,7 +121,7 @@ mod tests {
     }
 
     fn state(user: &User, device: &Device) -> State {
-        let rows = [row(&Cluster { policy_revision: 1, version: 2, ..Default::default() }), row(user), row(device)];
+        let rows = [row(&Cluster { policy_revision: 1, ..Default::default() }), row(user), row(device)];
         State::load(Meta::default(), rows).unwrap()
     }
 
@@ -166,11 +166,5 @@ mod tests {
         }
         assert!(ask(&first, &indexes, user, 80, &at(10)));
         assert!(ask(&first, &Arc::default(), user, 80, &at(10)), "the policies have changed");
-        let rows = [row(&Cluster { policy_revision: 1, version: 1, ..Default::default() }), row(&ann), row(&laptop)];
-        let early = State::load(Meta::default(), rows).unwrap();
-        assert!(
-            ask(&early, &indexes, user, 80, &at(10)) && ask(&early, &indexes, user, 80, &at(10)),
-            "the first rules"
-        );
     }
 }

@@ -1,6 +1,6 @@
 //! The sealed content of `issuer.sealed`, as JSON. It is self-contained, because backups and joining brokers copy it.
 //!
-//! **Invariant:** until the cluster has published its authorities, the format is the one that earlier builds read.
+//! Version 1 of the format has no history, and is written until the cluster has published its authorities.
 
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;

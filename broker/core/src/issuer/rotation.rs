@@ -106,9 +106,6 @@ impl Issuer {
         let command =
             |step, document| Body::ChangeCa(ChangeCa { expect_revision: 0, document, force: false, step: Some(step) });
         let Some(ca) = state.ca() else {
-            if state.version() < Body::ChangeCa(ChangeCa::default()).since_version() {
-                return Ok(None);
-            }
             let history = match self.anchors.authorities() {
                 Some(history) => history,
                 None => {

@@ -64,7 +64,7 @@ impl Secrets {
     pub(super) fn own_part(&self, state: &State) -> Option<Body> {
         let warn = |error: crate::issuer::Error| tracing::warn!(%error, "cannot replace this broker's sealing key");
         self.adopt_next_sealing_key(state).map_err(warn).ok()?;
-        let current = self.own.lock().as_ref().filter(|_| state.has_secrets())?.public().to_vec();
+        let current = self.own.lock().as_ref()?.public().to_vec();
         let row = state.broker(self.node).filter(|row| row.sealing_key != current)?;
         let may_have_leaked = state.ca().is_some_and(|ca| ca.compromised_below != 0);
         if may_have_leaked && let Some(share) = self.last_share(state) {
@@ -88,7 +88,7 @@ impl Secrets {
 
     /// The part that any broker with the keys can do. Brokers that serve `web` may have all keys, and create new ones.
     pub(super) fn shared_part(&self, state: &State) -> Option<Body> {
-        let own = state.broker(self.node).filter(|own| state.has_secrets() && !own.sealing_key.is_empty())?;
+        let own = state.broker(self.node).filter(|own| !own.sealing_key.is_empty())?;
         let unsaid = |error: Error| tracing::debug!(%error, "cannot pass on a cluster key");
         for scope in SecretScope::ALL.into_iter().filter(|_| SecretScope::Web.admits(&own)) {
             // A key that every broker has lost can no longer open anything: a new one replaces it.

@@ -1,8 +1,6 @@
 //! Brokers reduced to their keys: each proposes what it would in a cluster, and the state decides.
 
-use selvedge_domain::command::{
-    Apply, ApplyPut, Body, InitCluster, PutBroker, RaiseMinVersion, RemoveBroker, SealedField,
-};
+use selvedge_domain::command::{Apply, ApplyPut, Body, PutBroker, RemoveBroker, SealedField};
 use selvedge_domain::decide::{BeginEpoch, Beyond};
 use selvedge_domain::rows::{BrokerRole, Receiver, Secret, Token};
 use selvedge_domain::spec::{self, Object};
@@ -25,10 +23,10 @@ struct KeyHolders {
 
 impl KeyHolders {
     /// The first two brokers serve `web`, the third does not.
-    fn new(version: u32) -> Self {
+    fn new() -> Self {
         let replica = Replica { state: State::default(), changes: Changes::default(), now_ms: 1 };
         let mut holders = Self { replica, brokers: Vec::new(), dir: tempfile::tempdir().unwrap() };
-        holders.done(1, Actor::BOOTSTRAP, Body::InitCluster(InitCluster { version, ..testing::init() }));
+        holders.done(1, Actor::BOOTSTRAP, Body::InitCluster(testing::init()));
         for (node, web) in [(1, true), (2, true), (3, false)] {
             holders.add(node, web);
         }
@@ -132,7 +130,7 @@ fn receiver(token: Sealed) -> Body {
 
 #[test]
 fn a_secret_sealed_by_one_broker_opens_on_every_broker_that_may_have_it() {
-    let mut holders = KeyHolders::new(2);
+    let mut holders = KeyHolders::new();
     assert!(holders.settle() > 0);
     holders.put_token("s3cret");
     assert!(!holders.token().value.bytes.windows(6).any(|bytes| bytes == b"s3cret"));
@@ -149,7 +147,7 @@ fn a_secret_sealed_by_one_broker_opens_on_every_broker_that_may_have_it() {
 
 #[test]
 fn a_secret_opens_only_for_its_own_field_and_only_unmodified() {
-    let mut holders = KeyHolders::new(2);
+    let mut holders = KeyHolders::new();
     holders.settle();
     holders.put_token("s3cret");
     let (state, broker, value) = (&holders.replica.state, &holders.brokers[0], holders.token().value);
@@ -166,7 +164,7 @@ fn a_secret_opens_only_for_its_own_field_and_only_unmodified() {
 
 #[test]
 fn after_a_rotation_every_secret_is_resealed_and_the_old_key_is_deleted() {
-    let mut holders = KeyHolders::new(2);
+    let mut holders = KeyHolders::new();
     holders.settle();
     holders.put_token("s3cret");
     let (before, old_key) = (holders.token(), holders.replica.state.secret_key(1, 1).unwrap());
@@ -190,7 +188,7 @@ fn after_a_rotation_every_secret_is_resealed_and_the_old_key_is_deleted() {
 
 #[test]
 fn only_an_owner_may_replace_a_key_that_brokers_have() {
-    let mut holders = KeyHolders::new(2);
+    let mut holders = KeyHolders::new();
     holders.settle();
     let add = holders.brokers[0].new_key(&holders.replica.state, SecretScope::Brokers).unwrap();
     let refused = holders.replica.apply(1, Actor::BROKER, Body::AddSecretKey(add.clone()));
@@ -202,7 +200,7 @@ fn only_an_owner_may_replace_a_key_that_brokers_have() {
 
 #[test]
 fn a_broker_that_lost_its_own_key_gets_every_cluster_key_again() {
-    let mut holders = KeyHolders::new(2);
+    let mut holders = KeyHolders::new();
     holders.settle();
     holders.put_token("s3cret");
     holders.brokers[2] = Secrets::new(3, Some(holders.sealing_key("b3 anew")));
@@ -212,18 +210,8 @@ fn a_broker_that_lost_its_own_key_gets_every_cluster_key_again() {
 }
 
 #[test]
-fn a_cluster_with_earlier_rules_has_no_secrets_until_its_version_is_raised() {
-    let mut holders = KeyHolders::new(1);
-    assert_eq!(holders.settle(), 0);
-    holders.done(1, holders.owner(), Body::RaiseMinVersion(RaiseMinVersion { version: 2 }));
-    assert!(holders.settle() > 0);
-    holders.put_token("s3cret");
-    assert_eq!(holders.open(2).as_deref(), Ok("s3cret"));
-}
-
-#[test]
 fn a_broker_without_web_passes_on_its_keys_when_no_other_is_left() {
-    let mut holders = KeyHolders::new(2);
+    let mut holders = KeyHolders::new();
     holders.settle();
     holders.put_token("s3cret");
     for node in [1, 2] {
@@ -239,7 +227,7 @@ fn a_broker_without_web_passes_on_its_keys_when_no_other_is_left() {
 
 #[test]
 fn a_share_for_an_outdated_sealing_key_is_dropped_and_created_again() {
-    let mut holders = KeyHolders::new(2);
+    let mut holders = KeyHolders::new();
     holders.settle();
     holders.put_token("s3cret");
     let add = holders.brokers[0].new_key(&holders.replica.state, SecretScope::Brokers).unwrap();
@@ -255,7 +243,7 @@ fn a_share_for_an_outdated_sealing_key_is_dropped_and_created_again() {
 
 #[test]
 fn secrets_survive_a_restore_with_a_brokers_own_key_and_can_be_entered_again_after_one_without() {
-    let mut holders = KeyHolders::new(2);
+    let mut holders = KeyHolders::new();
     holders.settle();
     holders.put_token("s3cret");
     for (epoch, node) in [(2, 12), (3, 11)] {
@@ -284,13 +272,12 @@ fn check_emergency(proposer_has: fn(&AddSecretKey) -> bool) {
     use selvedge_domain::command::{CaStep, ChangeCa, EmergencyRotation, RecoverFromTheft, Suspects};
     use selvedge_domain::rows::{Broker, CaAuthority};
 
-    let mut holders = KeyHolders::new(4);
+    let mut holders = KeyHolders::new();
     holders.done(1, holders.owner(), testing::broker(1));
     let step = Some(CaStep::Publish(CaAuthority::default()));
     holders.done(1, Actor::BROKER, Body::ChangeCa(ChangeCa { document: vec![1], step, ..ChangeCa::default() }));
     holders.settle();
     holders.put_token("hunter2");
-    holders.done(1, holders.owner(), Body::RaiseMinVersion(selvedge_domain::command::RaiseMinVersion { version: 5 }));
     let ssh = selvedge_domain::spec::ServerKind::Ssh;
     let key = crate::server_credentials::new_key(&holders.brokers[0], &holders.replica.state, ssh, "", 0).unwrap();
     holders.done(1, holders.owner(), Body::AddServerKey(key));

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use selvedge_domain::command::RecordSightings;
 use selvedge_domain::rows::Sighting;
-use selvedge_domain::{Body, Feature, Id, State};
+use selvedge_domain::{Body, Id, State};
 use selvedge_proto::jobs;
 
 use crate::Edge;
@@ -31,8 +31,7 @@ impl Pending {
 
     fn next_batch(&self, state: &State) -> Vec<Sighting> {
         let is_due = |sighting: &Sighting| {
-            state.supports(Feature::Sightings)
-                && state.by_id::<Sighting>(sighting.device).is_none_or(|stored| sighting.supersedes(&stored))
+            state.by_id::<Sighting>(sighting.device).is_none_or(|stored| sighting.supersedes(&stored))
         };
         let waiting = std::iter::from_fn(|| self.0.lock().pop_first());
         waiting.map(|(_, sighting)| sighting).filter(is_due).take(BATCH_MAX).collect()

@@ -180,10 +180,10 @@ impl Told {
 
     /// Tells a client what is known about its device, if that or the posture profiles have changed.
     fn refresh_posture(&mut self, edge: &Edge, end: &End) {
-        let state = edge.ground.state();
-        if end.kind() != Kind::Client || state.version() < 2 {
+        if end.kind() != Kind::Client {
             return;
         }
+        let state = edge.ground.state();
         let last = state.row::<DeviceFacts>(&DeviceFacts::key_of(end.subject, CLIENT)).unwrap_or_default();
         let (profiles, report) = (state.snapshot_of(Table::Posture), (last.number, last.at_ms));
         if !self.posture.as_ref().is_some_and(|told| told.0.is_same(&profiles) && told.1 == report) {

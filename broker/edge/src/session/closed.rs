@@ -22,7 +22,7 @@ const RECENT_MAX: usize = 8_192;
 const BATCH_MAX: usize = 4_096;
 /// How long a closing record waits for its tombstone.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Pauses between attempts to write tombstones, in seconds. A cluster before version 3 never accepts them.
+/// Pauses between attempts to write tombstones, in seconds.
 const RETRIES_S: [u64; 5] = [1, 2, 4, 15, 60];
 
 #[derive(Default)]

@@ -32,7 +32,7 @@ pub(crate) async fn await_report(edge: &Edge, end: &End, is_refused: impl FnOnce
 /// Returns true if a device has reported nothing, nothing lately, or not about every file that a profile names.
 fn is_report_due(state: &State, device: Id, now_ms: u64) -> bool {
     let Some(last) = state.row::<DeviceFacts>(&DeviceFacts::key_of(device, CLIENT)) else {
-        return state.version() >= 2;
+        return true;
     };
     let age_ms = now_ms.saturating_sub(last.at_ms);
     let lacks = |profile: spec::Posture| {

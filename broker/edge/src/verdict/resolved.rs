@@ -27,8 +27,7 @@ impl Edge {
             // Also notes how long this verdict is valid.
             return if self.judge_again(session, &state, false) { Err(SessionCode::Refused) } else { Ok(()) };
         }
-        let address =
-            address.map_or("an address that its connector is too old to report".to_owned(), |it| it.to_string());
+        let address = address.map_or("an address that its connector did not report".to_owned(), |it| it.to_string());
         let denied = verdict.covering.iter().find(|it| it.by == policy::SAME_SERVER).map(|it| it.name.clone());
         let alias = || verdict.aliases.first().map(Host::to_string);
         let detail = match verdict.disabled_server.clone().or(denied).or_else(alias) {
@@ -81,9 +80,7 @@ impl Edge {
         let (endpoint, segments) = (&session.endpoint, &indexes.segments);
         // An address is judged as it is, unless it may be that of a denied name.
         let is_settled = || !policy::has_possible_aliases(segments, &indexes.policies, endpoint);
-        if !indexes.policies.is_cautious()
-            || (matches!(endpoint.host, Host::Address(_)) && (resolved.is_none() || is_settled()))
-        {
+        if matches!(endpoint.host, Host::Address(_)) && (resolved.is_none() || is_settled()) {
             return None;
         }
         let at_gateway = session.dialled.get().and_then(|dialled| match dialled.host {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 use prost::Message as _;
 use selvedge_domain::command::PutCheckpointKey;
-use selvedge_domain::{Body, Feature, State};
+use selvedge_domain::{Body, State};
 use selvedge_proto::control::{Checkpoint, SignedCheckpoint};
 use selvedge_proto::{private_file, state_file};
 
@@ -80,7 +80,7 @@ pub(super) fn verify(state: &State, signed: &SignedCheckpoint) -> Option<Checkpo
 }
 
 impl Edge {
-    /// Loads or creates the checkpoint key in `dir`, publishes it once the cluster version allows, and signs with it.
+    /// Loads or creates the checkpoint key in `dir`, publishes it, and signs with it.
     ///
     /// **Errors** if there is no key, so that a rollback may go undetected.
     pub async fn enable_checkpoints(self: Arc<Self>, dir: PathBuf) -> io::Result<()> {
@@ -109,9 +109,7 @@ impl Edge {
     async fn publish_checkpoint_key(&self, key: &Key) {
         let ground = &self.ground;
         while !key.is_published(&ground.state(), ground.node()) {
-            let is_possible =
-                ground.state().supports(Feature::CheckpointKeys) && ground.state().broker(ground.node()).is_some();
-            if is_possible
+            if ground.state().broker(ground.node()).is_some()
                 && ground.lease_open()
                 && let Err(error) = ground.propose(key.publication()).await
             {
