@@ -116,7 +116,7 @@ pub(super) async fn stay_listed(role: &Role, held: &Held) -> Infallible {
     let mut told = Weak::new();
     loop {
         let keeper = held.custody.lock().keeper;
-        let own = role.links.to(keeper).filter(|link| link.resumes);
+        let own = role.links.to(keeper);
         let answering = own.clone().filter(|link| link.is_usable() && !link.is_in_doubt());
         let link = answering.or_else(|| other_keeper(role)).or(own);
         if let Some(link) = link.filter(|link| !Weak::ptr_eq(&told, &Arc::downgrade(link))) {
@@ -151,9 +151,7 @@ pub(super) async fn tell_end(role: &Role, Last { session, report, keeper, record
     }
     let link = match timeout(KEEPER_TIMEOUT, role.links.pick(|_| role.links.to(keeper))).await {
         Ok(link) => Ok(link),
-        Err(_) => {
-            timeout(RECORDER_TIMEOUT, role.links.pick(|usable| usable.into_iter().find(|link| link.resumes))).await
-        }
+        Err(_) => timeout(RECORDER_TIMEOUT, role.links.pick(|usable| usable.into_iter().next())).await,
     };
     let Ok(link) = link else { return };
     let is_untold =
@@ -164,7 +162,7 @@ pub(super) async fn tell_end(role: &Role, Last { session, report, keeper, record
 }
 
 fn other_keeper(role: &Role) -> Option<Arc<Link>> {
-    role.links.usable().into_iter().find(|link| link.resumes && !link.is_in_doubt())
+    role.links.usable().into_iter().find(|link| !link.is_in_doubt())
 }
 
 async fn send(link: &Link, report: SessionReport) {

@@ -209,7 +209,7 @@ pub(super) struct Request {
     confined_to: Vec<IpNet>,
     /// Names that the broker wants compared with the address of the application.
     compare: Vec<String>,
-    /// The address of the user or workload; released brokers send none.
+    /// The address of the user or workload.
     source: Option<IpAddr>,
     /// Who keeps one instance, if the application is balanced.
     balanced_for: Option<String>,

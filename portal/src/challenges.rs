@@ -27,8 +27,7 @@ pub(super) async fn share(portal: &Portal, hostname: &str, digest: &[u8], life: 
     let mut next_send = Instant::now();
     loop {
         let Some(site) = portal.site.load_full() else { return Ok(()) };
-        let Some(challenges) = site.challenges() else { return Ok(()) };
-        let holder = challenges.iter().find(|other| other.hostname == own.hostname);
+        let holder = site.challenges().iter().find(|other| other.hostname == own.hostname);
         if holder.is_some_and(|holder| holder.digest == own.digest) {
             sleep(if site.signing_keys().nth(1).is_some() { SPREAD } else { Duration::ZERO }).await;
             return Ok(());
@@ -56,7 +55,7 @@ pub(super) async fn share(portal: &Portal, hostname: &str, digest: &[u8], life: 
 
 /// Lets the other portals go on. If that does not arrive, they do once the challenge's life is over.
 pub(super) async fn withdraw(portal: &Portal) {
-    if portal.site.load().as_ref().is_some_and(|site| site.challenges().is_some()) {
+    if portal.site.load().is_some() {
         send(portal, Challenge::default()).await;
     }
 }

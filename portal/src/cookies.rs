@@ -17,7 +17,7 @@ use super::target::OWN;
 const PREFIX: &str = "__Host-selvedge";
 const SECRET: &str = "__Host-selvedge-secret";
 const GRANT: &str = "__Host-selvedge-grant";
-/// Followed by `-` and an attempt's ID; holds its secret. Earlier portals set it with this very name, and the ID as its value.
+/// Followed by `-` and an attempt's ID; holds its secret.
 const ATTEMPT: &str = "__Host-selvedge-attempt";
 /// Followed by `-` and an attempt's ID; carries a grant from the start page to a host name below it.
 const HANDOVER: &str = "__Secure-selvedge-handover";
@@ -74,8 +74,6 @@ impl Cookies {
         };
         let mut attempts: Vec<Attempt> = named(headers, ATTEMPT).filter_map(attempt).collect();
         attempts.retain(|attempt| secret.is_none_or(|secret| secret == attempt.secret));
-        let earlier = find(ATTEMPT).and_then(id_in).zip(secret.or(attempts.first().map(|first| first.secret)));
-        attempts.extend(earlier.map(|(id, secret)| Attempt { id, secret }));
         Some(Self { secret, grant, attempts, is_signed_out: find(GRANT) == Some(SIGNED_OUT.as_bytes()) })
     }
 }

@@ -89,9 +89,9 @@ impl Site {
         self.settings.position
     }
 
-    /// Those of the group's ACME orders; `None` if the cluster does not share them.
-    pub(super) fn challenges(&self) -> Option<&[Challenge]> {
-        self.settings.shares_challenges.then_some(&self.settings.challenges)
+    /// Those of the group's ACME orders.
+    pub(super) fn challenges(&self) -> &[Challenge] {
+        &self.settings.challenges
     }
 
     pub(super) fn signing_keys(&self) -> impl Iterator<Item = &[u8]> {

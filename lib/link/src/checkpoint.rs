@@ -1,6 +1,6 @@
 //! The newest checkpoint of the cluster's history that this end has received. Brokers verify it, and detect a rollback.
 //!
-//! It has a file of its own, which earlier builds ignore.
+//! It has a file of its own.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

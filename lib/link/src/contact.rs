@@ -16,22 +16,16 @@ pub struct Contact {
     /// It has given no sign of life for [`liveness::GRACE`] after it fell silent.
     pub is_lost: bool,
     /// When this machine was last found to have another address towards it, on the boot clock.
-    #[serde(default)]
     pub new_address_ms: u64,
     /// When this machine last woke from sleep.
-    #[serde(default)]
     pub woke_ms: u64,
     /// It sends its ends away.
-    #[serde(default)]
     pub is_draining: bool,
     /// It is about to lose its lease.
-    #[serde(default)]
     pub is_lease_ending: bool,
     /// Another attached broker that is much nearer.
-    #[serde(default)]
     pub nearer: Option<u64>,
     /// Certificate authorities with a lower serial are compromised.
-    #[serde(default)]
     pub compromised_below: u64,
 }
 

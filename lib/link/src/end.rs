@@ -240,23 +240,11 @@ impl End {
             protocol_min: PROTOCOL.0,
             protocol_max: PROTOCOL.1,
             build: selvedge_types::version().to_owned(),
-            features: [
-                "hop-raw",
-                feature::DIALLED_ADDRESS,
-                feature::RULES_IN_PARTS,
-                feature::STAYS_ATTACHED,
-                feature::KEEPS_DIRECT,
-                feature::WEB_APPLICATIONS_3,
-                feature::PHONES,
-                feature::RESTS,
-                feature::AUTHORITIES,
-                feature::INSTANCES,
-                feature::OFFLINE,
-            ]
-            .into_iter()
-            .chain(self.is_exit.load(Ordering::Acquire).then_some(feature::EXIT))
-            .map(str::to_owned)
-            .collect(),
+            features: feature::OF_EVERY_END
+                .into_iter()
+                .chain(self.is_exit.load(Ordering::Acquire).then_some(feature::EXIT))
+                .map(str::to_owned)
+                .collect(),
             instance: self.instance.to_vec(),
             role: self.spiffe.kind().to_string(),
             position,

@@ -397,7 +397,7 @@ pub struct Answer {
     /// The trust anchors.
     #[serde(deserialize_with = "anchors")]
     pub anchors: Anchors,
-    /// The history of the certificate authorities; none before cluster version 4.
+    /// The history of the certificate authorities; none until the cluster has published it.
     #[serde(default)]
     pub authorities: Option<Authorities>,
     /// The trust domain.
@@ -494,14 +494,7 @@ pub async fn brokers(
     let claim = lineage::claim(dir, own, &[])?;
     let time = clock.source();
     let body = serde_json::json!(claim).to_string();
-    let known = match ask::<KnownBrokers>(web, anchors.pin(), &time, RETURN_PATH, &body).await {
-        // A broker of an earlier build.
-        Err(Error::Refused { status: 404, .. }) => {
-            let body = serde_json::json!(claim.request).to_string();
-            ask(web, anchors.pin(), &time, renewal::BROKERS_PATH, &body).await?
-        }
-        answer => answer?,
-    };
+    let known: KnownBrokers = ask(web, anchors.pin(), &time, RETURN_PATH, &body).await?;
     let keys = known.knock_keys.iter().map(hex::decode).collect::<Result<_, _>>().map_err(|error| malformed(&error))?;
     let KnownBrokers { list, signature, signer, .. } = known;
     Ok((Brokers { list, signature, signer }, KnockKeys { keys }))

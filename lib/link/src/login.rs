@@ -291,12 +291,10 @@ pub async fn sign_in(options: Options, prompt: impl Fn(Prompt<'_>)) -> Result<Si
         None => None,
     };
     let challenge = hex::encode(sha256(verifier.as_bytes()));
-    let mut begin = json!({ "purpose": purpose, "challenge": challenge, "port": port, "machine": machine, "anew": anew, "is_new": is_new });
-    // Released brokers do not know these fields.
-    if step_up != StepUp::default() {
-        begin["methods"] = step_up.methods.into();
-        begin["levels"] = step_up.levels.into();
-    }
+    let begin = json!({
+        "purpose": purpose, "challenge": challenge, "port": port, "machine": machine, "anew": anew, "is_new": is_new,
+        "methods": step_up.methods, "levels": step_up.levels,
+    });
     let begun: Begun = server.ask_announcing("/login/v1/begin", &begin, || prompt(Prompt::Wait)).await?;
     let within = Duration::from_secs(begun.expires_in_s);
     if let Some(listener) = listener {

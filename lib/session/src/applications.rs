@@ -47,10 +47,6 @@ impl Own {
             Answer::Catalogue(list) => {
                 Ok(Applications { entries: list.entries.into_iter().map(entry).collect(), is_partial: list.is_partial })
             }
-            // What earlier brokers say about the empty host.
-            Answer::Why(text) if text == "not a valid host and port" => Err(Error::Machine(
-                "the cluster does not support listing applications: ask an administrator to upgrade it".to_owned(),
-            )),
             Answer::Why(text) => Err(Error::Machine(text)),
             _ => Err(crate::source::another_answer()),
         }

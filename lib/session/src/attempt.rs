@@ -277,7 +277,6 @@ async fn once(
         forwarded: client.3.clone(),
         exit: client.5.map(|route| (client.exit().unwrap_or_default().to_owned(), route.dialled)),
         resumable: true,
-        may_be_offline: true,
         resume: None,
     };
     let opening = async {

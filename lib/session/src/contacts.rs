@@ -12,8 +12,8 @@ use super::{Client, Error, Source};
 
 /// How long a broker is followed after its last session: programs often open the next one soon.
 const LINGER: Duration = Duration::from_secs(2);
-/// Pause after the process with the control streams has ended, or is too old to tell. A service that restarts gets its
-/// place back before this process would take it.
+/// Pause after the process with the control streams has ended. A service that restarts gets its place back before this
+/// process would take it.
 const RETRY: Duration = Duration::from_secs(10);
 
 /// The brokers that are being followed.

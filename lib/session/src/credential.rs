@@ -64,13 +64,8 @@ impl Own {
         let wanted = control::CredentialRequest { request: 0, kind, host, port: port.into(), account, csr };
         let question =
             |request| from_end::Message::CredentialRequest(control::CredentialRequest { request, ..wanted.clone() });
-        let links = self.links.usable();
-        let mut outcome = match links.is_empty() {
-            true => Err(Error::Detached("no broker is connected".to_owned())),
-            // Earlier brokers have no such applications.
-            false => Ok(Issuance::NotApplicable),
-        };
-        for link in links.iter().filter(|link| link.knows_credentials) {
+        let mut outcome = Err(Error::Detached("no broker is connected".to_owned()));
+        for link in &self.links.usable() {
             outcome = match ask(link, question).await {
                 Ok(Answer::Credential(answer)) if answer.try_another_broker => Ok(Issuance::Refused(answer.refusal)),
                 Ok(Answer::Credential(answer)) if !answer.refusal.is_empty() => {

@@ -17,7 +17,7 @@ pub enum EchoOutcome {
     Replied,
     /// The host is down, unknown or denied, or the caller is rate limited.
     Silent,
-    /// The connector may not ping the host, or it or a broker is too old.
+    /// The connector may not ping the host, or cannot.
     NotSent,
 }
 

@@ -121,9 +121,7 @@ impl Client {
         let code = SessionCode::NotAllowed;
         match self.ask_egress(to, Egress { resolved, blocked_by, ..self.egress_to(to, transport, name) }).await? {
             Way::Session(host) => return Ok(Way::Session(host)),
-            // From a broker that does not know block lists.
-            Way::Direct(mut permit) => permit.code = code,
-            Way::CheckName => {}
+            Way::Direct(_) | Way::CheckName => {}
         }
         Err(Error::Session { host: to.ip().to_string(), code })
     }
@@ -234,7 +232,7 @@ impl Drop for Permit {
 async fn orphaned(own: Arc<Own>, mut link: Arc<Link>) -> Option<()> {
     loop {
         link.closing().cancelled().await;
-        (link.keeps_direct && link.is_replaced.load(Ordering::Acquire)).then_some(())?;
+        link.is_replaced.load(Ordering::Acquire).then_some(())?;
         let next = own.links.pick(|_| own.links.to(link.broker.node).filter(|next| !Arc::ptr_eq(next, &link)));
         let next = timeout(REPLACED_TIMEOUT, next).await.ok()?;
         // A broker that has restarted has forgotten the session.

@@ -55,16 +55,12 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 #[serde(rename_all = "snake_case")]
 enum Question {
     Open(Opening),
-    /// With an encoded `Resume`. Earlier clients do not understand it.
+    /// With an encoded `Resume`.
     Resume(Opening, Vec<u8>),
     Why {
         host: String,
         port: u16,
-        /// Earlier clients ask, and answer, for `port` only.
-        #[serde(default)]
         any_port: bool,
-        /// Earlier clients only explain.
-        #[serde(default)]
         plea: Option<Plea>,
     },
     Resolve {
@@ -74,7 +70,7 @@ enum Question {
     ResolveNumbered {
         name: String,
     },
-    /// Does this host answer a ping? Earlier clients do not understand it.
+    /// Does this host answer a ping?
     Echo {
         host: String,
         forwarded: Option<String>,
@@ -111,18 +107,14 @@ struct Opening {
     traceparent: String,
     initiator: String,
     avoid: Option<u64>,
-    #[serde(default)]
     program: Option<String>,
-    #[serde(default)]
     forwarded: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     exit: Option<(String, Option<std::net::IpAddr>)>,
-    #[serde(default)]
     resumable: bool,
-    #[serde(default)]
+    /// Always true: a running client of 0.5.0 asks for offline access only then.
     may_be_offline: bool,
-    /// The guest understands [`Reply::Overloaded`].
-    #[serde(default)]
+    /// Always true: a running client of 0.5.0 sends [`Reply::Overloaded`] only then.
     backs_off: bool,
 }
 
@@ -135,29 +127,22 @@ enum Reply {
         name: String,
         host: String,
         edge: String,
-        #[serde(default)]
         web: String,
-        #[serde(default)]
         way: Way,
         ticket: String,
     },
     Opened {
         session: String,
         connector: String,
-        #[serde(default)]
         hold_ms: u64,
-        #[serde(default)]
         started_ms: u64,
-        #[serde(default)]
         offline: bool,
     },
     Refused {
         code: u32,
         denial: String,
         retry_after_ms: u64,
-        #[serde(default)]
         remedy: String,
-        #[serde(default)]
         overloaded: bool,
     },
     /// No broker was asked.
@@ -309,20 +294,8 @@ async fn open(
     resume: Option<Resume>,
     stream: &mut BufReader<Accepted>,
 ) -> io::Result<Reply> {
-    let Opening {
-        host,
-        port,
-        transport,
-        traceparent,
-        initiator,
-        avoid,
-        program,
-        forwarded,
-        exit,
-        resumable,
-        may_be_offline,
-        backs_off,
-    } = opening;
+    let Opening { host, port, transport, traceparent, initiator, avoid, program, forwarded, exit, resumable, .. } =
+        opening;
     let (source, grant) = (String::new(), Vec::new());
     let wish = Wish {
         host,
@@ -336,12 +309,11 @@ async fn open(
         source,
         grant,
         resumable,
-        may_be_offline,
         resume,
     };
     let Begun { broker, way, ticket, mut answer, .. } = match own.begin(&wish, avoid, None).await {
         Ok(begun) => begun,
-        Err(Error::Overloaded { retry_after_ms }) if backs_off => return Ok(Reply::Overloaded { retry_after_ms }),
+        Err(Error::Overloaded { retry_after_ms }) => return Ok(Reply::Overloaded { retry_after_ms }),
         Err(error) => return Ok(Reply::Failed(error.to_string())),
     };
     let Broker { node, name, host, edge, web, .. } = broker;
@@ -426,20 +398,8 @@ impl Guest {
     }
 
     pub(super) async fn begin(mut self, wish: &Wish, avoid: Option<u64>) -> Result<Begun, Error> {
-        let Wish {
-            host,
-            port,
-            transport,
-            traceparent,
-            initiator,
-            program,
-            forwarded,
-            exit,
-            resumable,
-            may_be_offline,
-            resume,
-            ..
-        } = wish.clone();
+        let Wish { host, port, transport, traceparent, initiator, program, forwarded, exit, resumable, resume, .. } =
+            wish.clone();
         let opening = Opening {
             host,
             port,
@@ -451,7 +411,7 @@ impl Guest {
             forwarded,
             exit,
             resumable,
-            may_be_offline,
+            may_be_offline: true,
             backs_off: true,
         };
         let question = match resume {

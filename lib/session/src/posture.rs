@@ -67,9 +67,6 @@ struct Hashed {
 impl Reporter {
     async fn check(&mut self, own: &Own, told: &Told) {
         let mut facts: posture::Facts = (own.platform.facts)().await.into_iter().collect();
-        if !told.posture.wants_serial {
-            facts.remove("serial");
-        }
         // Brokers keep the first one.
         facts.extend(told.posture.facts.get("serial").map(|serial| ("serial".to_owned(), serial.clone())));
         let (wanted, mut hashes) = (told.posture.files.clone(), std::mem::take(&mut self.hashes));
@@ -130,7 +127,7 @@ impl Reporter {
             Ok(signed) => signed,
             Err(error) => return info!(%error, "cannot sign a posture report"),
         };
-        // Older brokers ignore reports, so the one that asked gets it while it is there.
+        // The broker that asked gets it while it is there.
         let Some(link) = own.links.to(told.node).or_else(|| own.links.usable().into_iter().next()) else { return };
         if link.try_send(from_end::Message::Posture(signed)).is_ok() {
             debug!(number, facts = ?report.facts, "posture reported");

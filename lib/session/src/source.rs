@@ -89,8 +89,6 @@ pub(super) struct Wish {
     pub(super) grant: Vec<u8>,
     /// The process that opens the hop can resume the session.
     pub(super) resumable: bool,
-    /// That process supports offline access.
-    pub(super) may_be_offline: bool,
     /// The session to continue, instead of opening one.
     pub(super) resume: Option<Resume>,
 }
@@ -372,7 +370,7 @@ impl Own {
                     source: wish.source.clone(),
                     grant: wish.grant.clone(),
                     resumable: wish.resumable,
-                    may_be_offline: wish.may_be_offline,
+                    may_be_offline: true,
                     resume: wish.resume.clone(),
                     ..hop
                 })

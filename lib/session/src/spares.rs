@@ -69,14 +69,14 @@ impl HopName {
 }
 
 impl Spare {
-    /// The `Opened` to expect for a session that starts now. With released brokers, `started_ms` is 0.
+    /// The `Opened` to expect for a session that starts now.
     pub(super) fn expected(&self, default_hold_ms: impl FnOnce() -> u64) -> Opened {
         let Confirmed { told, at_ms } = &self.confirmed;
         Opened {
             session: told.session.clone(),
             connector: self.connector.clone(),
             hold_ms: if told.hold_ms == 0 { default_hold_ms() } else { told.hold_ms },
-            started_ms: if told.time_ms == 0 { 0 } else { told.time_ms.saturating_add(boot_ms() - at_ms) },
+            started_ms: told.time_ms.saturating_add(boot_ms() - at_ms),
             ..Opened::default()
         }
     }

@@ -14,8 +14,6 @@ use super::{Soft, micros};
 
 /// A message takes no further entry once it has this size.
 const MESSAGE_BYTES: usize = 512 << 10;
-/// The same for a broker that takes every message for the whole. With the largest entry, it stays below gRPC's 4 MiB.
-const WHOLE_BYTES: usize = 3 << 20;
 /// Entries that are gone, and remembered for brokers that may not know yet. With more, a new series begins.
 const GONE_MAX: usize = 20_000;
 
@@ -64,9 +62,6 @@ impl Soft {
     /// The changes that another broker lacks.
     pub(super) fn changes_for(&self, node: u64) -> SoftState {
         let (peer, last) = (self.brokers.get(&node), self.changes.last);
-        if peer.is_some_and(|peer| peer.state.upto.is_none()) {
-            return self.whole();
-        }
         let has = peer.and_then(|peer| peer.state.has).filter(|has| has.series == last.series);
         let mut upto = has.unwrap_or(Mark { number: 0, ..last });
         let mut told = SoftState { since: upto.number, has: peer.map(|peer| peer.lists.upto), ..SoftState::default() };
@@ -79,23 +74,6 @@ impl Soft {
             (room, upto.number) = (room.saturating_sub(self.write(key, &mut told)), *number);
         }
         SoftState { upto: Some(upto), ..told }
-    }
-
-    /// As much as fits, for a broker that takes every message for the whole. Clients come last: only paths depend on them.
-    fn whole(&self) -> SoftState {
-        let is_caller = |end: &&String| end.contains("/client/") || end.contains("/workload/");
-        let ends = |callers| self.ends.keys().filter(move |end| is_caller(end) == callers).cloned().map(Key::End);
-        // The mark tells that broker, once it is upgraded, that this one takes changes.
-        let mut told =
-            SoftState { upto: Some(Mark { number: 0, ..self.changes.last }), more: true, ..SoftState::default() };
-        let mut bytes = 0;
-        for key in ends(false).chain(self.connectors.keys().copied().map(Key::Connector)).chain(ends(true)) {
-            bytes += self.write(&key, &mut told);
-            if bytes >= WHOLE_BYTES {
-                break;
-            }
-        }
-        told
     }
 
     /// Adds an entry to a message, and returns its size.
@@ -135,7 +113,7 @@ impl Lists {
     /// Takes the changes out of a message, unless they do not continue those that are known.
     pub(super) fn take(&mut self, told: &mut SoftState, ends_elsewhere: &mut BTreeSet<(u64, u64)>) {
         let upto = told.upto.unwrap_or_default();
-        let is_new_series = told.upto.is_none() || upto.series != self.upto.series;
+        let is_new_series = upto.series != self.upto.series;
         let known = if is_new_series { 0 } else { self.upto.number };
         if !(told.since..=upto.number).contains(&known) {
             return;
@@ -189,8 +167,6 @@ fn keys<C, E>(
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use rand::rngs::StdRng;
     use rand::{RngExt as _, SeedableRng as _};
     use selvedge_proto::control::{Health, TargetRtt};
@@ -260,18 +236,6 @@ mod tests {
             }
             (0..2).for_each(|_| drop(exchange(&one, &other)));
             assert_eq!(reached(&other, 8), reached(&one, 8), "seed {seed}");
-        }
-    }
-
-    #[test]
-    fn a_released_broker_is_told_everything_each_time_and_its_lists_replace_the_last() {
-        let (routing, agent) = (Routing::new(1), |n| format!("spiffe://a.test/agent/1-{n}"));
-        routing.end_answered("spiffe://a.test/client/1-1", Duration::from_millis(1));
-        for n in 2..5 {
-            let ends = vec![EndRtt { end: agent(n), rtt_us: 1 }];
-            routing.hear(SoftState { node: 2, ends, ..SoftState::default() }, None);
-            assert_eq!(routing.attached_agents(), [Id::new(1, n)].into());
-            assert_eq!(routing.tell(2).ends.len(), 1);
         }
     }
 }

@@ -71,7 +71,7 @@ fn start(edge: &Arc<Edge>, mut key: Key, wait: Duration) -> Pending {
     edge.canonical.start(key.clone(), wait, look_up(edge.clone(), key))
 }
 
-/// None if no connector knows. Released connectors fail these queries at once.
+/// None if no connector knows.
 async fn look_up(edge: Arc<Edge>, key: Key) -> Option<Vec<String>> {
     let query = Query { name: key.name, r#type: key.kind.into(), ..Query::default() };
     let answer = ask_groups(&edge, &key.groups, query).await.filter(|it| it.outcome() != QueryOutcome::Failed)?;

@@ -66,7 +66,6 @@ impl Edge {
                 doubted = doubted.or((answer.outcome() == QueryOutcome::NoSuchName).then_some(false));
                 continue;
             }
-            // Released connectors fail this question, and so have every name.
             let exists = answer.outcome() != QueryOutcome::NoSuchName;
             let mut known = self.existing.0.lock();
             if known.len() >= KNOWN_MAX {

@@ -194,7 +194,7 @@ pub(crate) async fn ask_here(edge: &Edge, connector: Id, query: Query) -> Option
     // Anybody can make up names under a wildcard. That must leave room for records, without which nobody logs in to a domain.
     let waiting_max = match query.r#type() {
         _ if query.echo.is_some() => WAITING_MAX / 2,
-        _ if !query.exit.is_empty() && !end.has_feature(selvedge_proto::feature::EXIT) => {
+        _ if !query.exit.is_empty() && !end.is_exit() => {
             return Some(QueryAnswer::default());
         }
         _ if !query.exit.is_empty() => WAITING_MAX * 3 / 4,

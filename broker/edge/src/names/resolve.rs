@@ -105,7 +105,7 @@ pub(crate) fn is_within_limit(edge: &Edge, end: &End, caller: Option<&Caller>, n
 }
 
 impl Edge {
-    /// Returns false if a ping or a `why` is shed. DNS queries never are: released clients would then ask public DNS.
+    /// Returns false if a ping or a `why` is shed. DNS queries never are: every program on the machine waits for them.
     pub(super) fn admits_lookup(&self, caller: Option<&Caller>) -> bool {
         self.overload.admit(Work::Lookup, caller.map(Caller::counted_as)).is_ok()
     }

@@ -9,7 +9,6 @@ use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Body, Id, State, offline};
 use selvedge_proto::control::from_broker::Message as Out;
 use selvedge_proto::control::{OfflineAnswer, OfflineAsk};
-use selvedge_proto::feature::OFFLINE;
 use selvedge_proto::jobs;
 
 use crate::registry::ends::End;
@@ -76,9 +75,9 @@ pub(crate) async fn prepare(edge: Arc<Edge>) {
 
 fn due_grants(edge: &Edge, state: &State, applications: &[Segment], now_ms: u64) -> Option<GrantOffline> {
     let machines = if applications.is_empty() { Vec::new() } else { edge.ends.of_machines() };
-    let able = machines.iter().filter(|end| end.has_feature(OFFLINE)).map(|end| end.subject);
+    let attached = machines.iter().map(|end| end.subject);
     let connectors = Vec::from_iter(
-        able.filter(|id| offline::is_renewal_due(state, *id, applications, now_ms)).take(CONNECTORS_MAX),
+        attached.filter(|id| offline::is_renewal_due(state, *id, applications, now_ms)).take(CONNECTORS_MAX),
     );
     (!connectors.is_empty() || offline::forgettable(state, now_ms).next().is_some())
         .then_some(GrantOffline { connectors })

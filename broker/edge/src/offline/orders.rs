@@ -10,7 +10,6 @@ use selvedge_domain::rows::{Connector, Directory, User, Workload};
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Id, State};
 use selvedge_proto::clock::boot_ms;
-use selvedge_proto::feature::OFFLINE;
 use serde::{Deserialize, Serialize};
 
 use crate::Edge;
@@ -106,7 +105,7 @@ impl Edge {
         let (state, has_lease) = (self.ground.state(), self.ground.lease_open());
         let mut holders = offline::outstanding(&state, self.ground.now_ms());
         let online = self.machines();
-        holders.retain(|it| online.get(&it.connector).is_some_and(|it| it.features.iter().any(|it| it == OFFLINE)));
+        holders.retain(|it| online.contains_key(&it.connector));
         let name_of = |id: Id| state.by_id::<Connector>(id).map(|it| it.name);
         let applications = offline::applications(&state).into_iter().map(|segment| {
             let left = self.window_left_ms(&segment, None);

@@ -37,7 +37,7 @@ pub enum FleetScope {
 pub struct Fleet {
     /// By the ID of the device, workload, connector, gateway, portal or agent.
     pub machines: BTreeMap<Id, MachineBuild>,
-    /// Node IDs of the brokers that are down or too old to answer. Their machines may be missing.
+    /// Node IDs of the brokers that did not answer. Their machines may be missing.
     pub unanswered: Vec<u64>,
 }
 

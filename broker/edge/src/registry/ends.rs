@@ -14,7 +14,7 @@ use selvedge_broker_core::routing::COPIED_FOR;
 use selvedge_domain::rows::{PhoneAccess, Portal};
 use selvedge_domain::{Id, State};
 use selvedge_proto::control::{GoAway, LoginGrant, Open, OpenRefused, from_broker::Message};
-use selvedge_proto::feature::PHONES;
+use selvedge_proto::feature::EXIT;
 use selvedge_proto::hello::Ticket;
 use selvedge_proto::identity::{Kind, Peer, SpiffeId};
 use selvedge_proto::liveness::SILENCE_MAX;
@@ -50,10 +50,8 @@ pub(crate) struct Delivery {
     pub(crate) unconfirmed: Option<(Id, Instant)>,
     /// The agent enforces the rules of this position, or the connector has confirmed it for offline access.
     pub(crate) enforced: Option<Id>,
-    /// The rules of its site are too large for it.
+    /// The rules of its site are too large for it, so it gets as much of them as fits.
     pub(crate) is_too_large: bool,
-    /// It was sent as much of them as fits.
-    pub(crate) is_reduced: bool,
 }
 
 pub(crate) type MachineVersion = (StreamKey, Option<Id>, bool, [String; 2], bool);
@@ -216,15 +214,15 @@ impl End {
         )
     }
 
-    /// Returns true if it is a server that has announced a feature.
-    pub(crate) fn has_feature(&self, feature: &str) -> bool {
-        self.machine.get().is_some_and(|machine| machine.features.iter().any(|it| it == feature))
+    /// Returns true if it is a connector whose own file makes it an exit.
+    pub(crate) fn is_exit(&self) -> bool {
+        self.machine.get().is_some_and(|machine| machine.features.iter().any(|feature| feature == EXIT))
     }
 
     /// The phone access of its group, if it is a portal that serves phones.
     pub(crate) fn phone_access(&self, state: &State) -> Option<PhoneAccess> {
         let portal = state.by_id::<Portal>(self.subject)?;
-        state.phone_access(portal.group).filter(|access| access.enabled && self.has_feature(PHONES))
+        state.phone_access(portal.group).filter(|access| access.enabled)
     }
 
     pub(crate) fn speaks_for_many(&self) -> bool {

@@ -34,8 +34,6 @@ pub(crate) struct Session {
     /// Which of its hops this is, and what its connector says about it.
     pub(crate) leg: Leg,
     pub(crate) caller: Caller,
-    /// Its caller supports offline access.
-    pub(crate) may_be_offline: bool,
     /// Set if this leg is admitted without a lease.
     pub(crate) offline: Option<Arc<OfflineGate>>,
     pub(crate) endpoint: Endpoint,
@@ -111,7 +109,7 @@ pub(crate) struct HeldAccounts {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Resolved {
     Address(std::net::IpAddr),
-    /// Released connectors do not say.
+    /// Not reported yet, so the session is judged as if it could have any.
     Unknown,
 }
 
@@ -136,7 +134,6 @@ impl Session {
         Self {
             id,
             leg: Leg::first(),
-            may_be_offline: false,
             offline: None,
             let_go: cut.child_token(),
             caller,

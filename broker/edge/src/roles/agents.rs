@@ -8,8 +8,7 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use selvedge_broker_audit::{AgentAlert, AgentFlow, Record};
 use selvedge_domain::agent::{
-    Alert, AlertKind, RECORDS_PER_MINUTE_MAX, RULES_BYTES_MAX, RULES_BYTES_MAX_IN_ONE, Report, Rules, Side, SiteRules,
-    Verdict,
+    Alert, AlertKind, RECORDS_PER_MINUTE_MAX, RULES_BYTES_MAX, Report, Rules, Side, SiteRules, Verdict,
 };
 use selvedge_domain::rows::{Agent, Inventory, Policy, Site};
 use selvedge_domain::state::{Table, TableSnapshot};
@@ -17,7 +16,6 @@ use selvedge_domain::{Body, Id, State, policy};
 use selvedge_proto::control::from_broker::Message as Out;
 use selvedge_proto::control::host_report::Content;
 use selvedge_proto::control::{HostReport, HostReportAnswer, HostRules};
-use selvedge_proto::feature::RULES_IN_PARTS;
 
 use crate::pace::Pace;
 use crate::registry::ends::End;
@@ -25,7 +23,7 @@ use crate::{Edge, metrics};
 
 /// How long the rules of a site are used for further agents, unless the policies change.
 const COMPILED_FOR: Duration = Duration::from_millis(500);
-/// Bytes of rules in one message, for agents that take several.
+/// Bytes of rules in one message.
 const PART_BYTES: usize = 1 << 20;
 /// Room for what surrounds the rules of a site.
 const HEADER_BYTES: usize = 128;
@@ -73,9 +71,7 @@ pub(crate) fn tell(edge: &Edge, end: &End, told: &mut Option<Arc<SiteRules>>) {
     let is_informed = edge.ground.lease_open() && !edge.is_warming(&state);
     let Some(agent) = state.by_id::<Agent>(end.subject).filter(|agent| is_informed && !agent.revoked) else { return };
     let Compiled { position, state_ms, rules: site, .. } = compiled(edge, &state, agent.site);
-    let is_cautious = state.version() >= policy::CAUTIOUS_SINCE;
     let is_in_them = site.peers.iter().any(|peer| peer.id == end.subject);
-    let in_parts = end.machine.get().is_some_and(|machine| machine.features.iter().any(|it| it == RULES_IN_PARTS));
     let mut delivery = end.rules.lock();
     // One at a time, so that large rules do not pile up in the queue of a slow agent.
     if let Some((_, sent)) = delivery.unconfirmed.as_mut().filter(|_| end.has_queued()) {
@@ -85,26 +81,18 @@ pub(crate) fn tell(edge: &Edge, end: &End, told: &mut Option<Arc<SiteRules>>) {
     if !is_in_them || is_on_its_way {
         return;
     }
-    if delivery.unconfirmed.is_none()
-        && told.as_ref().is_some_and(|told| Arc::ptr_eq(told, &site))
-        && delivery.is_reduced == (delivery.is_too_large && is_cautious)
-    {
+    if delivery.unconfirmed.is_none() && told.as_ref().is_some_and(|told| Arc::ptr_eq(told, &site)) {
         if !delivery.is_too_large {
             delivery.enforced = Some(position);
         }
         return;
     }
     *told = Some(site.clone());
-    let bytes_max = if in_parts { RULES_BYTES_MAX } else { RULES_BYTES_MAX_IN_ONE } - HEADER_BYTES;
+    let bytes_max = RULES_BYTES_MAX - HEADER_BYTES;
     delivery.is_too_large = site.encoded_len() > bytes_max;
-    delivery.is_reduced = delivery.is_too_large && is_cautious;
     if delivery.is_too_large {
         metrics::limited("agent_rules");
         tracing::error!(site = site.name, agent = agent.name, "the rules of a site are too large for an agent");
-        if !is_cautious {
-            delivery.unconfirmed = None;
-            return;
-        }
     }
     let rules = Rules {
         position,
@@ -114,13 +102,6 @@ pub(crate) fn tell(edge: &Edge, end: &End, told: &mut Option<Arc<SiteRules>>) {
         site: site.reduced_to(bytes_max),
     };
     let bytes = rules.encode_to_vec();
-    if !in_parts {
-        // It confirms nothing.
-        if end.send(Out::HostRules(HostRules { rules: bytes, ..HostRules::default() })) && !delivery.is_too_large {
-            delivery.enforced = Some(position);
-        }
-        return;
-    }
     delivery.number += 1;
     delivery.unconfirmed = Some((position, Instant::now()));
     let mut parts = bytes.chunks(PART_BYTES).peekable();

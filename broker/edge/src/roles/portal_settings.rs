@@ -10,7 +10,6 @@ use selvedge_domain::segment::Endpoint;
 use selvedge_domain::{Body, Id, State, policy, spec};
 use selvedge_proto::control::from_broker::Message as Out;
 use selvedge_proto::control::{Challenge, IdentityHeaders, OpenPath, PhoneSettings, PortalSettings, WebApplication};
-use selvedge_proto::feature::WEB_APPLICATIONS_3;
 
 use super::{branding, phones};
 use crate::names::resolve;
@@ -44,7 +43,6 @@ pub(crate) struct Sent {
     revision: u64,
     signing_keys: Vec<Vec<u8>>,
     challenges: Vec<Challenge>,
-    shares_challenges: bool,
     phones: Option<PhoneSettings>,
 }
 
@@ -60,25 +58,21 @@ pub(crate) fn tell(edge: &Edge, end: &End, sent: &mut Option<Sent>) {
         revision: policy::revision(&state),
         signing_keys: portals.iter().map(|portal| portal.signing_key.clone()).filter(|key| !key.is_empty()).collect(),
         challenges: challenges.map(|it| Challenge { hostname: it.hostname, digest: it.digest, life_ms: 0 }).collect(),
-        shares_challenges: Body::ShareChallenge(ShareChallenge::default()).needs_at_most(state.version()).is_ok(),
         phones: phones::settings(edge, end, &state),
     };
     if sent.as_ref() == Some(&now) {
         return;
     }
-    let is_current = end.has_feature(WEB_APPLICATIONS_3);
     let believed = believed_headers(&state);
     let applications = state.web_applications_of(group.id()).into_iter();
     let applications = applications.filter_map(|application| presented(&state, application, &believed));
     end.send(Out::PortalSettings(PortalSettings {
         position: Some(told::position(state.position())),
         login_url: format!("{}/login/portal?group={}", edge.public_url, group.id()),
-        applications: applications
-            .filter(|one| is_current || (one.withheld_headers.is_empty() && one.certificate_sha256.is_empty()))
-            .collect(),
+        applications: applications.collect(),
         signing_keys: now.signing_keys.clone(),
         challenges: now.challenges.clone(),
-        shares_challenges: now.shares_challenges,
+        shares_challenges: true,
         hostname: group.spec.hostname,
         port: group.spec.port,
         branding: Some(branding::told(&state)),

@@ -14,10 +14,7 @@ use selvedge_proto::control::from_end::Message as In;
 use selvedge_proto::control::{
     self as wire, FromBroker, FromEnd, Hello, LeaseLeft, Ping, Pong, Renewed, UpdateStatus, Upgrade, control_server,
 };
-use selvedge_proto::feature::{
-    AUTHORITIES, CREDENTIALS, DIALLED_ADDRESS, EXIT, INSTANCES, KEEPS_DIRECT, OFFLINE, PHONES, RESTS, RESUME,
-    RULES_IN_PARTS, STAYS_ATTACHED, WEB_APPLICATIONS_3,
-};
+use selvedge_proto::feature;
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::Kind;
 use selvedge_proto::relay::{Machine, MachineBuild};
@@ -116,9 +113,9 @@ async fn serve(
 ) {
     let (connection, source) = (attached.connection.clone(), attached.source);
     match greet(&edge, attached, subject, &mut incoming, out, refuse_build).await {
-        Ok((end, features, presence)) => {
+        Ok(Greeted { end, presence, is_unexamined }) => {
             tracing::debug!(end = %end.peer.id, %source, stream = end.number, "control stream attached");
-            run(&edge, &end, features, presence, &mut incoming).await;
+            run(&edge, &end, is_unexamined, presence, &mut incoming).await;
             detach(&edge, &end);
         }
         Err(why) => metrics::control_closed(why),
@@ -127,17 +124,16 @@ async fn serve(
     connection.cancel();
 }
 
-/// What an end has announced that its stream supports.
-#[derive(Clone, Copy)]
-struct Features {
-    can_rest: bool,
-    follows_authorities: bool,
+/// An end that has just attached.
+struct Greeted {
+    end: Arc<End>,
+    /// Only for a client.
+    presence: Option<Presence>,
     /// Its checkpoint is ahead of this broker, which could not ask a quorum why.
     is_unexamined: bool,
 }
 
-/// Exchanges hellos, attaches the end, and tells it what it needs. Also returns its features, and
-/// a client's presence.
+/// Exchanges hellos, attaches the end, and tells it what it needs.
 async fn greet(
     edge: &Arc<Edge>,
     attached: Attached,
@@ -145,7 +141,7 @@ async fn greet(
     incoming: &mut Streaming<FromEnd>,
     out: Outbox,
     refuse_build: oneshot::Sender<TooOld>,
-) -> Result<(Arc<End>, Features, Option<Presence>), &'static str> {
+) -> Result<Greeted, &'static str> {
     let hello = first_hello(incoming).await.ok_or("no_hello")?;
     let answer = |message| {
         // If the queue has no reader, the stream has ended.
@@ -185,7 +181,6 @@ async fn greet(
     let (login, grant) = login.unzip();
     let country = edge.countries.load().of(attached.source.ip());
     let caller = Caller::new(&state, &attached.peer, subject, login, attached.source.ip());
-    // Earlier clients do not report it.
     let platform = Some(clipped(&hello.platform)).filter(|platform| !platform.is_empty());
     let caller = caller.map(|caller| Caller { country, platform, ..caller });
     let end = End::new(
@@ -200,8 +195,7 @@ async fn greet(
         out.clone(),
     );
     end.is_behind_proxy.store(!hello.way.is_empty(), std::sync::atomic::Ordering::Relaxed);
-    // Released builds do not report their port.
-    let has_own_port = hello.local_port == 0 || hello.local_port == u32::from(attached.source.port());
+    let has_own_port = hello.local_port == u32::from(attached.source.port());
     if attached.is_direct && hello.way.is_empty() && has_own_port {
         end.direct_socket.get_or_init(|| attached.socket.as_ref().map(Arc::downgrade).unwrap_or_default());
     }
@@ -216,21 +210,7 @@ async fn greet(
             certificate_ends_ms: crate::caller::standing::ephemeral(&state, &end.peer)
                 .map_or(end.peer.not_after_ms, |_| 0),
             way: printable(&hello.way, TEXT_CHARS_MAX),
-            features: [
-                DIALLED_ADDRESS,
-                EXIT,
-                INSTANCES,
-                KEEPS_DIRECT,
-                OFFLINE,
-                PHONES,
-                RULES_IN_PARTS,
-                STAYS_ATTACHED,
-                WEB_APPLICATIONS_3,
-            ]
-            .map(str::to_owned)
-            .into_iter()
-            .filter(|known| hello.features.contains(known))
-            .collect(),
+            features: hello.features.iter().find(|name| *name == feature::EXIT).into_iter().cloned().collect(),
             ..Machine::default()
         });
     }
@@ -268,8 +248,7 @@ async fn greet(
     let claimed = |text: &str| printable(text, Sighting::TEXT_BYTES_MAX);
     let presence =
         (kind == Kind::Client).then(|| Presence::new(edge, subject, claimed(&hello.platform), claimed(&hello.build)));
-    let has = |feature: &str| hello.features.iter().any(|it| it == feature);
-    Ok((end, Features { can_rest: has(RESTS), follows_authorities: has(AUTHORITIES), is_unexamined }, presence))
+    Ok(Greeted { end, presence, is_unexamined })
 }
 
 /// Makes a reported build safe to show in a terminal, and small enough to send to every broker each second.
@@ -303,7 +282,7 @@ fn own_hello(edge: &Edge, state: &State, stream: u64) -> Hello {
         stream,
         node: edge.ground.node(),
         name: edge.name.clone(),
-        features: vec![RESUME.to_owned(), KEEPS_DIRECT.to_owned(), CREDENTIALS.to_owned()],
+        features: feature::OF_EVERY_BROKER.map(str::to_owned).into(),
         uptime_ms: edge.started.elapsed().as_millis() as u64,
         ..Hello::default()
     }
@@ -329,7 +308,7 @@ fn detach(edge: &Arc<Edge>, end: &Arc<End>) {
 async fn run(
     edge: &Arc<Edge>,
     end: &Arc<End>,
-    Features { can_rest, follows_authorities, is_unexamined }: Features,
+    is_unexamined: bool,
     mut presence: Option<Presence>,
     incoming: &mut Streaming<FromEnd>,
 ) {
@@ -403,7 +382,7 @@ async fn run(
                 }
                 offers.refresh(edge, end);
                 // A withdrawn offer must arrive before the download ends.
-                let can_rest = can_rest && !offers.is_updating();
+                let can_rest = !offers.is_updating();
                 let rest = pings::rest(end.kind(), edge.ends.len(), edge.limits().pings_per_second);
                 let rest = if can_rest && !rest.is_zero() && silence::may_rest(edge, end) { rest } else { Duration::ZERO };
                 let Some(ping) = pings.ping(Instant::now(), rest) else { return end.close("silent") };
@@ -417,13 +396,11 @@ async fn run(
                 }
                 destinations.expire(edge, end);
             }
-            Ok(()) = authorities.changed(), if follows_authorities => told.refresh_authorities(edge, end),
+            Ok(()) = authorities.changed() => told.refresh_authorities(edge, end),
             changed = lists.changed() => if changed.is_ok() {
                 let list = lists.borrow_and_update().clone();
                 // The end has to know the list's signer first.
-                if follows_authorities {
-                    told.refresh_authorities(edge, end);
-                }
+                told.refresh_authorities(edge, end);
                 if let Some(list) = list {
                     end.send(Out::Brokers(list));
                 }

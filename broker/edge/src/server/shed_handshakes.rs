@@ -1,8 +1,8 @@
 //! Handshakes that admission control has shed.
 //!
-//! A few a second go ahead anyway, because a connector of an earlier build looks like any client until its handshake is
-//! complete. The others are left to time out: machines take a closed connection for TLS inspection, and would return at
-//! once in a WebSocket, which costs more.
+//! A few a second go ahead anyway, so that agents and clients still attach during a long overload. The others are left to
+//! time out: machines take a closed connection for TLS inspection, and would return at once in a WebSocket, which costs
+//! more.
 
 use std::time::Duration;
 

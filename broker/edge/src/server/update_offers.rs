@@ -37,9 +37,6 @@ pub(super) struct Offers {
 impl Offers {
     /// Sends the offer, if it has changed.
     pub(super) fn refresh(&mut self, edge: &Edge, end: &End) {
-        if end.build.lock().update.is_none() {
-            return;
-        }
         let state = edge.ground.state();
         let plans = edge.ground.lease_open().then(|| state.snapshot_of(Table::UpdatePlan));
         let package = edge.client_packages.load().get(&end.build.lock().platform).cloned();

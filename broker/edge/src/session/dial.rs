@@ -75,8 +75,8 @@ pub(crate) async fn ask_here(edge: &Edge, end: &End, dial: Dial) -> Result<DialA
         edge.expel(end, unfit);
         return Err(SessionCode::Unavailable);
     }
-    // A connector that is too old for exits would go by its `allow` list alone.
-    if dial.exit && !end.has_feature(selvedge_proto::feature::EXIT) {
+    // Only a connector's own file can make it an exit.
+    if dial.exit && !end.is_exit() {
         return Ok(DialAnswer { session: dial.session, code: SessionCode::NotAllowed as u32, ..DialAnswer::default() });
     }
     // A full queue would close the stream, which other users' sessions need too.
@@ -212,8 +212,8 @@ async fn try_dial(
                     session.cut_for(SessionCode::Refused);
                     return Err(SessionCode::Refused);
                 }
-                // From a broker in between that is behind, or too old to pass on the leg.
-                Ok(answer) if session.leg.resumes.is_some() && [SessionCode::Stale, SessionCode::ProtocolError].contains(&SessionCode::from_wire(answer.code as i32)) => {
+                // From a broker in between that is behind.
+                Ok(answer) if session.leg.resumes.is_some() && answer.code == SessionCode::Stale as u32 => {
                     return Err(SessionCode::Stale);
                 }
                 Ok(answer) if session.offline.is_some() && answer.code == SessionCode::Stale as u32 => return Err(SessionCode::Stale),

@@ -19,7 +19,6 @@ use selvedge_domain::segment::Endpoint;
 use selvedge_proto::control::egress_answer::Way;
 use selvedge_proto::control::from_broker::Message as Out;
 use selvedge_proto::control::{Direct, Egress, EgressAnswer, NameCheck, Open};
-use selvedge_proto::feature::KEEPS_DIRECT;
 use selvedge_proto::frame::SessionCode;
 
 use super::opens::{self, Denial, Judged};
@@ -216,7 +215,6 @@ async fn watch(edge: &Arc<Edge>, mut end: Arc<End>, leaving: Leaving) {
 /// Waits until a gateway's control stream has ended, and returns the one that replaces it, as after a renewal.
 async fn successor(edge: &Edge, end: &End) -> Option<Arc<End>> {
     end.closed.cancelled().await;
-    end.machine.get().filter(|machine| machine.features.iter().any(|feature| feature == KEEPS_DIRECT))?;
     loop {
         match edge.ends.successor(end) {
             None if end.heard.lock().elapsed() < REPLACED_TIMEOUT => tokio::time::sleep(REPLACED_POLL).await,

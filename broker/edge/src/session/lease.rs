@@ -97,8 +97,7 @@ fn review_offline(edge: &Edge) {
     for session in edge.sessions.all() {
         let Some((segment, connectors)) = carriers.iter().find(|(it, _)| it.id == session.segment()) else { continue };
         let is_covered = edge.offline_left_ms(segment, session.caller.principal).is_ok();
-        let can_resume =
-            session.may_be_offline && session.leg.is_resumable() && session.carried.load(Ordering::Acquire);
+        let can_resume = session.leg.is_resumable() && session.carried.load(Ordering::Acquire);
         match session.offline {
             Some(_) if !is_covered && !session.cut.is_cancelled() => _ = edge.judge_again(&session, &state, true),
             None if is_covered && can_resume && session.connector().is_some_and(|id| connectors.contains(&id)) => {

@@ -53,8 +53,7 @@ pub(crate) fn connector_of(resume: &Resume) -> Option<Id> {
     resume.connector.parse::<SpiffeId>().ok()?.id().parse().ok()
 }
 
-/// What a client is told if a move has failed. Only the keeper decides that a connector is gone, and released clients give up
-/// if brokers keep saying `Unavailable`.
+/// What a client is told if a move has failed. Only the keeper decides that a connector is gone.
 pub(crate) fn refusal(code: SessionCode) -> SessionCode {
     match code {
         SessionCode::Unavailable | SessionCode::DialTimeout | SessionCode::AppTimeout => SessionCode::Stale,

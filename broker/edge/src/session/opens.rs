@@ -90,7 +90,7 @@ pub(crate) fn open(edge: &Arc<Edge>, end: &Arc<End>, mut open: Open) {
     trace::follow(&span, &traceparent);
     let client_hello = Some(std::mem::take(&mut open.client_hello)).filter(|it| it.len() <= CLIENT_HELLO_BYTES_MAX);
     let attempt = async move {
-        let is_offline = open.may_be_offline && open.resumable && edge.is_offline();
+        let is_offline = open.resumable && edge.is_offline();
         let permit = match in_flight.enter(&edge, &end, is_offline).await {
             Ok(permit) => permit,
             Err(refused) => {
@@ -267,7 +267,6 @@ pub(crate) async fn judge(
     let (random, now_ms) = (id.or_else(random_u128).ok_or_else(Refused::busy)?, edge.ground.now_ms());
     let new = |id, started_ms| {
         let mut session = Session::new(id, caller.clone(), endpoint, program_of(open), started_ms, traceparent);
-        session.may_be_offline = open.may_be_offline;
         if let Some(address) =
             open.claimed.get("dialled").filter(|_| caller.exit.is_some()).and_then(|it| it.parse().ok())
         {
@@ -633,8 +632,7 @@ impl Edge {
             _ if !detail.is_empty() || segment.offline_ms == 0 => detail,
             Err(why) => why.as_str(),
             Ok(_) if self.offline_connectors(&state, &segment).is_empty() => NO_OFFLINE_CONNECTOR,
-            Ok(_) if open.may_be_offline || open.port == 0 => detail,
-            Ok(_) => "the client is too old for offline access",
+            Ok(_) => detail,
         };
         let record = Denied {
             segment: segment.id.map(|id| id.to_string()).unwrap_or_default(),

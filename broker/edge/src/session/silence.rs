@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use selvedge_broker_core::os::since_last_ack;
 use selvedge_cluster::planted;
 use selvedge_proto::clock::boot_ms;
-use selvedge_proto::feature::STAYS_ATTACHED;
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::Kind;
 use selvedge_proto::liveness::{GRACE, SILENCE_MAX};
@@ -42,13 +41,12 @@ impl Watch {
         let heard = *end.heard.lock();
         if self.noticed.replace(heard) != Some(heard) {
             probe(edge, end);
-            // A user may suspend a client, and released gateways and portals may carry on without a stream to this broker.
-            let stays = end.machine.get().is_some_and(|machine| machine.features.iter().any(|it| it == STAYS_ATTACHED));
-            if end.kind() != Kind::Connector && stays {
-                // Until its next answer, so that all brokers can tell whether any of them still hears it.
-                edge.routing.end_gone(&end.presenter);
-            }
-            if end.kind() == Kind::Connector || stays {
+            // A user may suspend a client. Servers stay attached to every broker that carries one of their sessions.
+            if end.machine.get().is_some() {
+                if end.kind() != Kind::Connector {
+                    // Until its next answer, so that all brokers can tell whether any of them still hears it.
+                    edge.routing.end_gone(&end.presenter);
+                }
                 selvedge_proto::spawn(cut_unless_back(edge.clone(), end.clone(), heard));
             }
         }

@@ -446,11 +446,10 @@ impl TestBroker {
         knock::key_of(&KNOCK_SECRET, self.ground.now_ms() / knock::DAY_MS).knock()
     }
 
-    pub(super) async fn channel(&self, member: &Member) -> std::io::Result<tonic::transport::Channel> {
+    async fn channel(&self, socket: TcpStream, member: &Member) -> std::io::Result<tonic::transport::Channel> {
         let alpn = vec![ALPN_CONTROL.to_vec(), self.knock()];
         let anchors = Arc::new(self.issuer.anchors().clone());
         let config = tls::edge_client(&member.identity, &anchors, alpn, None, &tls::system_time()).unwrap();
-        let socket = TcpStream::connect(self.at).await?;
         let name = "b1.demo.test".to_owned().try_into().unwrap();
         let stream = tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, socket).await?;
         let stream = parking_lot::Mutex::new(Some(TokioIo::new(stream)));
@@ -465,7 +464,10 @@ impl TestBroker {
     }
 
     pub(super) async fn attach_with(&self, member: &Member, hello: Hello) -> Result<Attached, tonic::Status> {
-        let channel = self.channel(member).await.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
+        let unavailable = |error: std::io::Error| tonic::Status::unavailable(error.to_string());
+        let socket = TcpStream::connect(self.at).await.map_err(unavailable)?;
+        let hello = Hello { local_port: socket.local_addr().unwrap().port().into(), ..hello };
+        let channel = self.channel(socket, member).await.map_err(unavailable)?;
         let (out, messages) = mpsc::channel(64);
         out.send(FromEnd { message: Some(FromE::Hello(hello)) }).await.unwrap();
         let messages = ControlClient::new(channel).attach(ReceiverStream::new(messages)).await?.into_inner();

@@ -1,6 +1,5 @@
 //! Machines that are older than the oldest supported release.
 
-use selvedge_domain::rows::EnrolKind;
 use selvedge_proto::control::Hello;
 use selvedge_proto::control::from_broker::Message as FromB;
 use tokio::time::timeout;
@@ -11,8 +10,7 @@ use super::fixture::*;
 #[tokio::test(flavor = "multi_thread")]
 async fn an_old_machine_is_told_to_upgrade_and_then_attaches_with_the_same_identity() {
     let broker = start_broker().await;
-    let workload = enrol(&broker.ground, &broker.issuer, &broker.owner, EnrolKind::Workload, "ci");
-    for member in [&broker.client, &broker.connector, &workload] {
+    for member in [&broker.client, &broker.connector] {
         let attach =
             async |build: &str| broker.attach_with(member, Hello { build: build.into(), ..hello(member, 1) }).await;
         for build in ["0.1.0", "0.3.0", ""] {

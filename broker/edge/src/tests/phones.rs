@@ -15,10 +15,10 @@ use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Actor, Body, Id, document};
 use selvedge_proto::control::from_broker::Message as FromB;
 use selvedge_proto::control::from_end::Message as FromE;
-use selvedge_proto::control::{Hello, Open, Resolve, Visit, VisitAnswer, VisitPurpose};
+use selvedge_proto::control::{Open, Resolve, Visit, VisitAnswer, VisitPurpose};
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::hello::{Ticket, ticket_hello};
-use selvedge_proto::{feature, phone};
+use selvedge_proto::phone;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -96,8 +96,7 @@ impl Setup {
     async fn portal(&self, group: &str) -> Attached {
         let broker = &self.broker;
         let member = enrol(&broker.ground, &broker.issuer, &broker.owner, EnrolKind::Portal, group);
-        let hello = Hello { features: vec![feature::PHONES.into()], ..hello(&member, 1) };
-        broker.attach_with(&member, hello).await.unwrap()
+        broker.attach(&member, 1).await
     }
 
     async fn session(&self, portal: &mut Attached) -> TcpStream {

@@ -4,10 +4,9 @@ use std::sync::atomic::Ordering;
 
 use futures::FutureExt as _;
 use selvedge_domain::rows::EnrolKind;
+use selvedge_proto::control::Pong;
 use selvedge_proto::control::from_broker::Message as FromB;
 use selvedge_proto::control::from_end::Message as FromE;
-use selvedge_proto::control::{Hello, Pong};
-use selvedge_proto::feature::RESTS;
 
 use super::fixture::*;
 use crate::limits::Limits;
@@ -40,8 +39,7 @@ async fn a_client_rests_unless_its_session_cannot_be_resumed_or_the_lease_is_end
         let other = enrol(&broker.ground, &broker.issuer, &broker.owner, EnrolKind::Device, "ann@demo.test");
         others.push(play_connector(broker.at, broker.attach(&other, 1).await, Manner::echoes()));
     }
-    let hello = Hello { features: vec![RESTS.to_owned()], ..hello(&broker.client, 1) };
-    let mut client = broker.attach_with(&broker.client, hello).await.unwrap();
+    let mut client = broker.attach(&broker.client, 1).await;
     let _hop = open_echo(&broker, &mut client).await;
     until_told(&mut client, false).await;
     broker.edge.sessions.all()[0].leg.hold_ms.store(120_000, Ordering::Relaxed);

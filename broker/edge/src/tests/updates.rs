@@ -89,5 +89,5 @@ async fn the_fleet_has_each_machines_version_status_and_sessions() {
     assert_eq!(laptop.update.as_ref().unwrap().reason, "disk?full");
     let servers = broker.edge.fleet(FleetScope::Servers).await;
     assert_eq!(servers.machines.len(), 1);
-    assert_eq!(servers.machines[&broker.connector.id].update, None, "a build without an updater");
+    assert_eq!(servers.machines[&broker.connector.id].build, selvedge_types::version());
 }

@@ -1,5 +1,4 @@
 //! `authorities.json` and `acknowledged.json`: the history of the authorities, and how much of it the certificate reflects.
-//! Earlier builds ignore both files.
 
 use std::path::Path;
 

@@ -193,7 +193,6 @@ async fn exchange(
     let (credential, csr) = (settings.credential().await?, STANDARD.encode(tls::csr_knowing(key, known_authority)?));
     let request = JoinRequest { credential, kind: kind.to_string(), name: name.to_owned(), csr };
     server.ask(JOIN_PATH, &json!(request)).await.map_err(|error| match error {
-        Error::Refused { status: 404, .. } => Error::Join("this cluster is too old for join rules".to_owned()),
         Error::Web(selvedge_proto::https::Error::Untrusted { address, source }) => Error::Join(format!(
             "this machine does not trust the certificate of `{address}` ({}); if it is your cluster, pass the \
              cluster fingerprint from `selvedge context list` as `--pin`, or as `pin` in `[join]`",

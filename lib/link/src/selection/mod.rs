@@ -204,7 +204,7 @@ impl Selector {
 
     /// What sessions should know about each broker after a step.
     pub fn contacts(&self, view: &View, now: Instant) -> Vec<(u64, Contact)> {
-        let nearest = view.usable().filter(|it| it.resumes && !it.is_in_doubt).min_by_key(|it| it.rtt);
+        let nearest = view.usable().filter(|it| !it.is_in_doubt).min_by_key(|it| it.rtt);
         let contact = |(node, known): (&u64, &Known)| {
             let stream = view.stream(*node);
             let nearer = nearest.filter(|nearest| stream.is_some_and(|it| is_much_better(nearest.rtt, it.rtt)));

@@ -253,7 +253,7 @@ fn a_stream_is_reopened_without_a_wait_or_a_probe() {
 
 #[test]
 fn a_session_resumes_at_the_nearest_broker_unless_there_is_a_reason_not_to() {
-    let mut streams = [1, 2, 3].map(|node| Stream { node, rtt: rtt(node), resumes: true, ..Stream::default() });
+    let mut streams = [1, 2, 3].map(|node| Stream { node, rtt: rtt(node), ..Stream::default() });
     let broken = Resume { from: 1, ..Resume::default() };
     assert_eq!(to_resume(&streams, &broken, None, None), Some(1));
     assert_eq!(to_resume(&streams, &broken, Some(3), None), Some(3));

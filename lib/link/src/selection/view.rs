@@ -44,8 +44,6 @@ pub struct Stream {
     pub rest: Duration,
     /// When its broker was started, on this machine's boot clock.
     pub started_ms: i64,
-    /// Sessions can move to its broker.
-    pub resumes: bool,
     /// It was closed, and is about to end.
     pub is_closed: bool,
     /// Its broker takes no new sessions.
@@ -63,7 +61,7 @@ pub fn to_resume(streams: &[Stream], resume: &Resume, preferred: Option<u64>, av
     let reason = resume.reason();
     let leaves = matches!(reason, MoveReason::BrokerDraining | MoveReason::LeaseEnding | MoveReason::BetterPath);
     let draining = streams.iter().find(|it| it.node == resume.from && reason == MoveReason::BrokerDraining);
-    let able = streams.iter().filter(|it| it.is_usable() && it.resumes && !(leaves && it.node == resume.from));
+    let able = streams.iter().filter(|it| it.is_usable() && !(leaves && it.node == resume.from));
     let best = able.min_by_key(|it| {
         // In a rolling upgrade, a broker that was started after the draining one has had its turn.
         let may_be_next = draining.is_some_and(|draining| it.started_ms <= draining.started_ms);

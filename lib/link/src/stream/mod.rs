@@ -58,12 +58,6 @@ pub struct Link {
     pub(crate) own_authority: u64,
     /// Until when that broker's lease is known to last.
     pub fence: Arc<Fence>,
-    /// Sessions can move to it.
-    pub resumes: bool,
-    /// Direct sessions outlive a stream that is replaced.
-    pub keeps_direct: bool,
-    /// It answers requests for credentials.
-    pub knows_credentials: bool,
     /// How the stream leaves this network, in words; empty if directly.
     pub way: String,
     /// This end has closed the stream only to open it again.
@@ -267,7 +261,6 @@ impl Link {
             rtt: Duration::from_micros(self.rtt_us()),
             rest: self.rest(),
             started_ms: self.started_ms,
-            resumes: self.resumes,
             is_closed: self.closed.is_cancelled(),
             is_draining: self.is_draining(),
             is_in_doubt: self.is_in_doubt(),

@@ -40,7 +40,7 @@ use crate::copy::{Counts, Ended, Limits, lease_over};
 pub const FLOWS_MAX: usize = 256;
 /// Idle limit when the broker sets none.
 pub const IDLE_DEFAULT: Duration = Duration::from_secs(120);
-/// Set in the flow number of an empty reply: that flow has met a closed port. Released clients ignore it as an unknown flow.
+/// Set in the flow number of an empty reply: that flow has met a closed port.
 pub const REFUSED: u32 = 1 << 31;
 /// Room for one read from the stream.
 const READ_BYTES: usize = 8 << 10;
