@@ -47,7 +47,6 @@ pub enum Setup {
         seat: Seat,
     },
     /// Add a context for a Kubernetes cluster to kubectl's configuration, and select it
-    #[command(alias = "kubectl")]
     Kubernetes {
         /// The API server (default port: 6443)
         #[arg(value_name = "HOST[:PORT]")]

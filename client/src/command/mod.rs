@@ -58,7 +58,7 @@ pub enum Command {
         seat: StateDir,
     },
     /// List the applications that you can use or request
-    #[command(aliases = ["list", "ls", "applications"], after_help = ASKS_UP)]
+    #[command(alias = "ls", after_help = ASKS_UP)]
     #[command(arg = output::json_flag())]
     Apps {
         #[command(flatten)]
@@ -73,7 +73,6 @@ pub enum Command {
     #[command(after_help = ASKS_UP)]
     Credential(credential::Credential),
     /// Forward a local port to an application
-    #[command(aliases = ["forward", "port-forward"])]
     Connect {
         /// Application to connect to: HOST:PORT or a URL
         #[arg(value_name = "HOST:PORT", value_parser = target)]

@@ -1,27 +1,12 @@
-//! What all commands have in common: the usual synonyms of verbs and options, `--json` and `-o json`.
+//! What all commands have in common: the usual synonyms of verbs, `--json` and `-o json`.
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
 /// The ID of `--json` in commands that only report their steps, and have no such option of their own.
 const JSON_REPORT: &str = "json_report";
-const VERBS: [(&str, &[&str]); 7] = [
-    ("list", &["ls"]),
-    ("show", &["get", "describe", "info"]),
-    ("create", &["add", "new"]),
-    ("delete", &["remove", "rm"]),
-    ("enrol", &["enroll"]),
-    ("login", &["sign-in"]),
-    ("logout", &["sign-out"]),
-];
-const OPTIONS: [(&str, &[&str]); 7] = [
-    ("kind", &["type"]),
-    ("pin", &["fingerprint"]),
-    ("made-by", &["created-by"]),
-    ("life", &["ttl", "expires"]),
-    ("for", &["duration"]),
-    ("app", &["application"]),
-    ("application", &["app"]),
-];
+/// A verb, and its synonym.
+const VERBS: [(&str, &str); 5] =
+    [("list", "ls"), ("show", "get"), ("create", "add"), ("delete", "rm"), ("enrol", "enroll")];
 /// Commands without a result: services, and commands whose output is another program's data or a narration.
 const WITHOUT_RESULT: [&str; 14] = [
     "attach",
@@ -47,16 +32,11 @@ pub fn apply(parent: Command, is_needed: &dyn Fn(&Command) -> bool) -> Command {
     parent.mut_subcommands(|command| {
         let name = command.get_name();
         let is_without_result = WITHOUT_RESULT.contains(&name) && !has_option(&command, "json");
-        let free: Vec<_> = synonyms(&VERBS, name).iter().filter(|it| !taken.iter().any(|name| name == *it)).collect();
-        let command = command.aliases(free);
+        let synonym = VERBS.iter().find(|(verb, _)| *verb == name).map(|(_, synonym)| *synonym);
+        let command = command.aliases(synonym.filter(|synonym| !taken.iter().any(|name| name == synonym)));
         if !is_needed(&command) {
             return command;
         }
-        let options: Vec<String> = command.get_arguments().filter_map(Arg::get_long).map(str::to_owned).collect();
-        let command = command.mut_args(|arg| {
-            let aliases = synonyms(&OPTIONS, arg.get_long().unwrap_or_default());
-            arg.aliases(aliases.iter().filter(|it| !options.iter().any(|option| option == *it)))
-        });
         if is_without_result {
             command
         } else if command.has_subcommands() {
@@ -92,10 +72,6 @@ pub fn format(matches: &ArgMatches) -> Format {
     }
 }
 
-fn synonyms(table: &[(&str, &'static [&'static str])], name: &str) -> &'static [&'static str] {
-    table.iter().find(|(known, _)| *known == name).map_or(&[], |(_, synonyms)| synonyms)
-}
-
 fn with_json(mut command: Command) -> Command {
     let id = if has_option(&command, "json") { "json" } else { JSON_REPORT };
     if id == JSON_REPORT {
@@ -107,9 +83,8 @@ fn with_json(mut command: Command) -> Command {
     let format = Arg::new("output")
         .short('o')
         .long("output")
-        .aliases((!has_option(&command, "format")).then_some("format"))
         .value_name("FORMAT")
-        .value_parser(["text", "table", "json"])
+        .value_parser(["text", "json"])
         .hide_possible_values(true)
         .help("Output format: `text` or `json`")
         .help_heading(None);

@@ -5,7 +5,6 @@ pub mod doctor;
 pub mod duration;
 pub mod grammar;
 mod log_line;
-mod log_targets;
 pub mod output;
 pub mod prompt;
 pub mod shutdown;

@@ -17,7 +17,17 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer as _, Registry, reload};
 
 use super::log_line::LogLine;
-use super::log_targets;
+
+/// The crates of everything that dials out.
+const END_CRATES: [&str; 7] = [
+    "selvedge_link",
+    "selvedge_connector",
+    "selvedge_session",
+    "selvedge_client",
+    "selvedge_gateway",
+    "selvedge_portal",
+    "selvedge_agent",
+];
 
 /// Format of log lines.
 #[derive(Clone, Copy, Debug, Default, ValueEnum)]
@@ -93,7 +103,7 @@ pub fn start(options: &Options) -> anyhow::Result<Telemetry> {
         // Only Selvedge's own spans, because those of libraries would outnumber them.
         let own = Targets::new()
             .with_target("selvedge_broker", LevelFilter::DEBUG)
-            .with_targets(log_targets::ENDS.map(|target| (target, LevelFilter::DEBUG)))
+            .with_targets(END_CRATES.map(|target| (target, LevelFilter::DEBUG)))
             .with_target("selvedge_cluster", LevelFilter::INFO)
             // Names and destinations are logged only below INFO, and must stay on this machine.
             .and(filter_fn(|metadata| metadata.is_span() || *metadata.level() <= Level::INFO));
@@ -109,7 +119,7 @@ fn filter(text: &str) -> anyhow::Result<EnvFilter> {
     selvedge_types::log_filter::check(text).map_err(anyhow::Error::msg)?;
     let text = match text.parse::<LevelFilter>() {
         Ok(level) => format!("{level},openraft={}", level.min(LevelFilter::WARN)),
-        Err(_) => log_targets::translate(text),
+        Err(_) => text.to_owned(),
     };
     EnvFilter::try_new(&text).with_context(|| format!("`{text}` is not a valid log filter"))
 }

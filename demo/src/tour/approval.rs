@@ -35,7 +35,7 @@ impl Tour {
         let mut session =
             until("a session with the ledger", super::CLIENT_LIMIT, async || ledger(address).await).await?;
         let withdrawn = Moment::now();
-        self.world.cli.ok(&["request", "refuse", request, "--comment", "done", "--wait", "enforced"]).await?;
+        self.world.cli.ok(&["request", "deny", request, "--comment", "done", "--wait", "enforced"]).await?;
         let mut rest = [0; 64];
         let end = tokio::io::AsyncReadExt::read(&mut session, &mut rest);
         let end = tokio::time::timeout(super::ANSWER_LIMIT, end).await.context("the session is still open")?;

@@ -21,7 +21,7 @@ impl Tour {
         let cli = &self.world.cli;
         let applied = cli.run(["apply", "-f", "-"], POLICY.as_bytes()).await?;
         ensure!(applied.code == Some(0), "{}", applied.err);
-        let added = cli.json(&["user", "add", USER, "--group", "guests", "--json"]).await?;
+        let added = cli.json(&["user", "create", USER, "--group", "guests", "--json"]).await?;
         let link = added["invitation"].as_str().context("no invitation")?;
         let (web, _) = link.split_once("/login/").context("the link has no path")?;
         let mut browser = Browser::new(self.world.pin)?;

@@ -34,7 +34,7 @@ impl Tour {
     pub(super) async fn session_cut(&mut self) -> anyhow::Result<String> {
         const SEAT: &str = "allowed-virginia";
         let session = self.framing(SEAT).await?;
-        let cut = self.world.cli.ok(&["session", "cut", "--user", ALLOWED]).await?;
+        let cut = self.world.cli.ok(&["session", "close", "--user", ALLOWED]).await?;
         ensure!(cut.contains(apps::CHAT.0), "the session was not among those closed: {cut}");
         until("the end of the session", RECOVERY_LIMIT, async || {
             session.ended().map(drop).context("the session is still open")
