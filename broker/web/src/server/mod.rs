@@ -5,6 +5,7 @@ mod eviction;
 pub(super) mod listener;
 pub(super) mod metrics;
 mod no_quorum;
+mod old_builds;
 pub(super) mod router;
 pub(super) mod stale;
 mod tunnel;

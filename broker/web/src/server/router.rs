@@ -20,7 +20,7 @@ use selvedge_cluster::Mode;
 use tower::ServiceExt as _;
 
 use super::metrics::{REQUEST_SECONDS, REQUESTS_TOTAL};
-use super::no_quorum;
+use super::{no_quorum, old_builds};
 use crate::enrol::{self, renew};
 use crate::{Context, Route, api, ask, download, overload};
 
@@ -230,7 +230,9 @@ async fn every_request(State(context): State<Arc<Context>>, request: Request, ne
     let is_for_programs = ["api", "scim", "enrol"].contains(&surface) || request.uri().path().starts_with("/login/v1/");
     let (method, uri) = (request.method().clone(), request.uri().clone());
     let viewer = no_quorum::Viewer::of(&request);
-    let mut response = if context.cluster.state().cluster().is_none() {
+    let mut response = if let Err(problem) = old_builds::check(uri.path(), request.headers()) {
+        shape(problem)
+    } else if context.cluster.state().cluster().is_none() {
         shape(Problem::unavailable(
             "not_initialised",
             "this broker has not joined a cluster yet or is still catching up",

@@ -23,7 +23,7 @@ use selvedge_domain::rows::Policy;
 use selvedge_domain::scope::Scope;
 use selvedge_domain::spec::{self, Key, Kind, Object};
 use selvedge_domain::state::IndexKey;
-use selvedge_domain::{Feature, State as Applied, mistakes, policy, prune};
+use selvedge_domain::{State as Applied, mistakes, policy, prune};
 use serde::Deserialize;
 use utoipa::IntoParams;
 
@@ -48,7 +48,7 @@ pub(crate) struct Which {
     revision: Option<u64>,
     /// As of this time: RFC 3339, or a day for its end in UTC. By default now.
     at: Option<String>,
-    /// Without `kind`: also list the kinds that were added after cluster version 3, which older programs cannot read.
+    /// Without `kind`: also list `Delegation`, `Channel` and `Organisation`.
     #[serde(default)]
     all_kinds: bool,
 }
@@ -60,27 +60,15 @@ pub(crate) async fn list(
     State(context): State<Arc<Context>>,
     Seen(state): Seen,
     caller: Caller,
-    headers: axum::http::HeaderMap,
     Params(which): Params<Which>,
 ) -> Result<Json<ObjectList>, Problem> {
     if which.revision.is_some() && which.at.is_some() {
         return Err(Problem::invalid("specify either `revision` or `at`"));
     }
     let state = past::state(&context, caller.scope.as_ref(), state, which.at.as_deref()).await?;
-    let is_earlier = which.revision.is_some();
-    let is_everything = which.kind.is_none();
     // Reads whole tables, and earlier revisions one by one.
     let listed = tokio::task::spawn_blocking(move || matching(state, caller.scope.as_ref(), which)).await;
-    let mut list = listed.map_err(|error| Problem::internal(&error))??;
-    if super::released_cli::is_before(4, &headers) {
-        // Those CLIs would prune them.
-        list.objects.retain(|object| !is_everything || !matches!(object, Object::Group(it) if it.prune.is_some()));
-        list.objects.iter_mut().for_each(super::released_cli::encode);
-    }
-    if super::released_cli::is_before(5, &headers) {
-        list.objects.iter_mut().try_for_each(|object| super::released_cli::hide_version_5(object, is_earlier))?;
-    }
-    Ok(Json(list))
+    listed.map_err(|error| Problem::internal(&error))?.map(Json)
 }
 
 fn matching(state: Arc<Applied>, scope: Option<&Scope>, which: Which) -> Result<ObjectList, Problem> {
@@ -88,7 +76,6 @@ fn matching(state: Arc<Applied>, scope: Option<&Scope>, which: Which) -> Result<
     let then = which.revision.map(|number| revisions::at(&state, number)).transpose()?;
     let is_everything = which.kind.is_none() && which.name.is_none();
     let rebound = match &then {
-        // Older programs cannot read every kind.
         Some(then) if is_everything && which.all_kinds => state.rebound_since(then),
         _ => Vec::new(),
     };
@@ -152,22 +139,11 @@ pub(crate) async fn apply(
     caller: Caller,
     wanted: Wanted,
     Params(options): Params<Options>,
-    headers: axum::http::HeaderMap,
-    Input(mut request): Input<ApplyRequest>,
+    Input(request): Input<ApplyRequest>,
 ) -> Result<Response, Problem> {
-    if super::released_cli::is_before(5, &headers) && options.restores.is_none() {
-        let state = context.cluster.state();
-        for object in &mut request.objects {
-            super::released_cli::keep_version_5(&state, object);
-        }
-    }
-    if super::released_cli::is_before(4, &headers) && caller.scope.is_none() {
-        super::released_cli::check_deletes(&context.cluster.state(), &request.deletes)?;
-    }
     let dry_run = request.dry_run;
-    let restores = options.restores.filter(|_| context.cluster.state().version() >= policy::CAUTIOUS_SINCE);
     let (prepared, skipped) = prepare(&context, &caller, request, options.restores.is_some()).await?;
-    let applied = Arc::new(Apply { restores, ..prepared });
+    let applied = Arc::new(Apply { restores: options.restores, ..prepared });
     let skipped = super::lifecycle::skipped(&skipped);
     let mut attempt = 0;
     let (before, checked, done) = loop {
@@ -210,13 +186,11 @@ pub(crate) async fn apply(
         Vec::new()
     } else {
         let position = done.done.position;
-        let mut events = context.cluster.events_of(position).await.unwrap_or_else(|error| {
+        let events = context.cluster.events_of(position).await.unwrap_or_else(|error| {
             // The change is committed all the same.
             tracing::warn!(%position, %error, "cannot list the changes of a committed apply");
             Vec::new()
         });
-        // Under rules version 1, a retry does not say that the first attempt changed nothing.
-        events.retain(|event| event.actor_id == Some(caller.id));
         changed_by(events)
     };
     let state = context.cluster.state();
@@ -358,10 +332,7 @@ fn build(
     mut request: ApplyRequest,
 ) -> Result<Apply, Problem> {
     super::lifecycle::add_dependents(state, &mut request)?;
-    if !state.supports(Feature::LeadOwnership) {
-        request.objects.iter_mut().filter_map(Object::delegated_to_mut).for_each(String::clear);
-    }
-    super::released_cli::decode(state, &mut request.objects);
+    super::marked_exports::decode(state, &mut request.objects);
     // Host names are folded here and never in the log: other builds may have different Unicode tables.
     request.objects.iter_mut().for_each(Object::fold_hosts);
     sealing::check_keys(state, &mut request.objects)?;
