@@ -532,7 +532,7 @@ enum Attempt {
 
 fn http(pin: Pin) -> Result<reqwest::ClientBuilder, Error> {
     let tls = tls::pinned_web_client(pin, &tls::system_time())?;
-    // Without the comment, brokers leave out the fields that earlier releases cannot read.
+    // Without the comment, a broker of 0.5.0 would silently leave settings out of exports.
     let agent =
         format!("selvedge/{} (cluster version {})", selvedge_types::version(), selvedge_domain::decide::VERSION);
     Ok(http_client::through_proxies(tls)

@@ -49,7 +49,7 @@ pub(super) async fn page(
             *load.entry(id).or_default() += 1;
         }
     }
-    // Brokers before version 3 do not pass on the build and certificate of their connectors.
+    // A broker may not know the build and certificate of a connector that has just attached to another.
     let mut attached = BTreeMap::<String, (String, u64)>::new();
     for (_, ConnectorView { machine, .. }) in connectors.rows() {
         if let Some(build) = &machine.build {

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use selvedge_api::audit::{AuditLine, FoundList};
 use selvedge_broker_web::ask::{Answers, Ask, Refused};
-use selvedge_domain::Feature;
 
 use super::frame::link;
 
@@ -25,11 +24,8 @@ impl Recent {
         let oldest_ms = ask.context.cluster.now_ms().saturating_sub(span_ms);
         let path = |broker: &str| {
             let (since, limit) = (self.since_ms(broker, oldest_ms).to_string(), RECORDS_MAX.to_string());
-            let mut query = vec![filter, ("since_ms", since.as_str()), ("limit", limit.as_str())];
-            // One import would displace every other change. Earlier builds refuse the parameter.
-            query.extend(
-                ask.context.cluster.state().supports(Feature::FirstPartsSearch).then_some(("first_parts", "true")),
-            );
+            // Without `first_parts`, one import would displace every other change.
+            let query = [filter, ("since_ms", since.as_str()), ("limit", limit.as_str()), ("first_parts", "true")];
             link("/api/v1/audit/search", &query)
         };
         let new = ask.search(&path).await?;

@@ -11,7 +11,6 @@ use selvedge_api::config::ObjectList;
 use selvedge_api::explain::{AccessStep, Explained, StepKind};
 use selvedge_api::record::Record;
 use selvedge_broker_web::Context;
-use selvedge_broker_web::api::steps::of_verdict;
 use selvedge_broker_web::ask::Refused;
 use selvedge_domain::policy::{Explanation, Reason, SegmentTrace};
 use selvedge_domain::rows::WebApplication;
@@ -125,8 +124,7 @@ pub(super) async fn page(
     };
     let why = answer.explanation;
     let who = why.principal.split_once(' ').map_or(why.principal.as_str(), |(_, name)| name);
-    // Brokers of earlier releases send no steps.
-    let steps = if answer.steps.is_empty() { of_verdict(&why) } else { answer.steps };
+    let steps = answer.steps;
     let at = asked.at.trim();
     frame.title = if at.is_empty() {
         format!("{who} {} {}:{}", conclusion(&steps), why.host, why.port)
@@ -201,7 +199,6 @@ impl Question {
         }
         let ((host, port, transport), exit) = endpoint(visitor, asked.to.trim(), at).await?;
         let mut parameters = vec![("host", host.as_str()), ("port", &port), ("transport", transport), ("at", at)];
-        // Brokers of an earlier release refuse the parameter.
         parameters.extend((!exit.is_empty()).then_some(("exit", exit.as_str())));
         let path = |kind| link("/api/v1/explain", &[&[(kind, user)], &parameters[..]].concat());
         let udp = if transport == "udp" { " --transport udp" } else { "" };

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use selvedge_domain::event::{Envelope, Event};
-use selvedge_domain::policy::{CAUTIOUS_SINCE, is_about_talk};
+use selvedge_domain::policy::is_about_talk;
 use selvedge_domain::rows::{Agent, Policy};
 use selvedge_domain::state::Table;
 use selvedge_domain::{Id, State};
@@ -17,7 +17,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Returns the names of the agents that do not enforce the change at `position` by the deadline. Offline agents are not
 /// waited for: they keep their old rules until they attach.
 pub(crate) async fn open(context: &BrokerContext, before: &State, position: Id, deadline: Instant) -> Vec<String> {
-    if before.version() < CAUTIOUS_SINCE || before.count(Table::Agent) == 0 {
+    if before.count(Table::Agent) == 0 {
         return Vec::new();
     }
     let events = context.cluster.events_of(position).await;

@@ -87,12 +87,11 @@ impl Wanted {
 
     /// Hash that identifies the change. It covers the caller, action, target and body, so that a key reused for a
     /// different change never reports that change as done.
-    pub fn key_of(&self, state: &State, caller: &Caller, action: &str, target: &str) -> Option<[u8; 32]> {
+    pub fn key_of(&self, caller: &Caller, action: &str, target: &str) -> Option<[u8; 32]> {
         let key = self.idempotency_key.as_ref()?;
         let action = self.keyed_as.unwrap_or(action);
         let text = format!("{}\n{action}\n{key}\n{target}", caller.label());
-        // Under rules version 1, a retry may reach an older broker, which leaves out the body.
-        let body = self.body.get().filter(|_| state.version() >= 2);
+        let body = self.body.get();
         Some(selvedge_domain::sha256(&[text.as_bytes(), body.map_or(&[][..], |digest| digest)]))
     }
 }
@@ -232,9 +231,7 @@ impl BrokerContext {
         body: Body,
     ) -> Result<Changed, Problem> {
         let before = self.cluster.state();
-        let result = self
-            .propose_checked(caller.asker(), body, wanted.key_of(&self.cluster.state(), caller, action, target))
-            .await;
+        let result = self.propose_checked(caller.asker(), body, wanted.key_of(caller, action, target)).await;
         let (actor, source) = (caller.label(), caller.source.to_string());
         let by = By { actor: &actor, name: &caller.name, source: &source };
         self.record(by, action, target, &before, &result).await;
@@ -394,8 +391,7 @@ mod tests {
             source: ([127, 0, 0, 1], 1).into(),
             _place: Arc::new(Places::default().take(Who::Token(Id::new(1, seq)), 1).unwrap()),
         };
-        let state = State::default();
-        let key = |seq, action, target| wanted.key_of(&state, &caller(seq), action, target);
+        let key = |seq, action, target| wanted.key_of(&caller(seq), action, target);
         assert_eq!(key(1, "revoke", "device/1-42"), key(1, "revoke", "device/1-42"));
         for other in
             [key(2, "revoke", "device/1-42"), key(1, "revoke", "device/1-43"), key(1, "release", "device/1-42")]
@@ -404,8 +400,8 @@ mod tests {
         }
         let patch = wanted.of_attempt("user.patch", 0);
         assert_eq!(
-            patch.key_of(&state, &caller(1), "user.disable", "user/1-9"),
-            patch.key_of(&state, &caller(1), "user.patch", "user/1-9"),
+            patch.key_of(&caller(1), "user.disable", "user/1-9"),
+            patch.key_of(&caller(1), "user.patch", "user/1-9"),
             "a retry cannot tell what the first attempt did to the user"
         );
         assert!(super::tests::wanted(&[("idempotency-key", "")]).is_err());

@@ -7,7 +7,6 @@ use selvedge_api::enrolment::PeerView;
 use selvedge_broker_core::issuer::{Issued, Issuer};
 use selvedge_broker_edge::{knock, push, standing};
 use selvedge_domain::command::Subject;
-use selvedge_domain::limits::CODE_LOGIN_MS;
 use selvedge_domain::rows::{AuthorityStanding, Broker, BrokerRole, Device, User};
 use selvedge_domain::{Asker, Id, State as Applied};
 use selvedge_proto::control::{BrokerList, Brokers, LoginGrant};
@@ -17,9 +16,6 @@ use serde::Serialize;
 
 use crate::bearer::sha256;
 use crate::{BrokerContext, Problem};
-
-/// Under rules version 1, how long a repeated device enrolment still returns its login; after that a new code is needed.
-pub const GRANT_REPEAT_MS: u64 = 600_000;
 
 /// The enrolled identity, and everything it needs to start.
 #[derive(Serialize)]
@@ -108,7 +104,7 @@ pub async fn answer(
     let encoded = |bytes: &[u8]| STANDARD.encode(bytes);
     let grant = match made {
         Subject::Device(id) if only_enrols(&state, *id) => None,
-        Subject::Device(id) => Some(grant_of(&state, issuer, *id, &issued.spki_sha256, now_ms)?),
+        Subject::Device(id) => Some(grant_of(&state, issuer, *id, &issued.spki_sha256)?),
         _ => None,
     };
     let (row, peers) = match made {
@@ -154,31 +150,18 @@ fn only_enrols(state: &Applied, device: Id) -> bool {
 }
 
 /// Signs the grant of whoever is logged in on a device, bound to the device's key.
-pub fn grant_of(
-    state: &Applied,
-    issuer: &Issuer,
-    device: Id,
-    key_sha256: &[u8],
-    now_ms: u64,
-) -> Result<Vec<u8>, Problem> {
+pub fn grant_of(state: &Applied, issuer: &Issuer, device: Id, key_sha256: &[u8]) -> Result<Vec<u8>, Problem> {
     let device = state.by_id::<Device>(device).filter(|device| !device.revoked && !device.disabled);
     let login = device.as_ref().and_then(|device| state.login_on(device.id()));
-    // Rules of version 1 have no logins: there, the owner of a device is logged in on it.
-    let owner = device.as_ref().filter(|_| state.version() < 2).and_then(|device| device.user);
-    let user = login.as_ref().and_then(|login| login.user).or(owner).and_then(|id| state.by_id::<User>(id));
+    let user = login.as_ref().and_then(|login| login.user).and_then(|id| state.by_id::<User>(id));
     let user = user.filter(|user| user.is_enabled() && !state.is_held(user.id(), user.vouched_epoch));
-    let (Some(device), Some(user)) = (device, user) else {
+    let (Some(device), Some(login), Some(user)) = (device, login, user) else {
         return Err(Problem::forbidden("nobody is signed in on this device, or the user or the device was disabled"));
     };
     // A code gives one login, however often the request is repeated: a user disabled since then cannot use it to
     // return.
-    let (login_ms, expires_ms) = match &login {
-        Some(login) if login.user_generation == user.generation => (login.login_ms, login.expires_ms),
-        None => (device.enrolled_ms.min(now_ms), device.enrolled_ms.min(now_ms) + CODE_LOGIN_MS),
-        Some(_) => return Err(Problem::forbidden("the sign-in has ended; sign in again")),
-    };
-    if login.is_none() && now_ms - login_ms > GRANT_REPEAT_MS {
-        return Err(Problem::forbidden("this code has already been used to sign in; request a new one"));
+    if login.user_generation != user.generation {
+        return Err(Problem::forbidden("the sign-in has ended; sign in again"));
     }
     let grant = LoginGrant {
         version: GRANT_VERSION,
@@ -186,13 +169,13 @@ pub fn grant_of(
         user_generation: user.generation,
         device: device.id().to_string(),
         device_key_sha256: key_sha256.to_vec(),
-        login_ms,
-        expires_ms,
-        method: login.as_ref().map_or_else(|| "code".to_owned(), |login| login.method.clone()),
+        login_ms: login.login_ms,
+        expires_ms: login.expires_ms,
+        method: login.method.clone(),
         directory: user.directory.unwrap_or_default().to_string(),
         asserted_groups: Vec::new(),
         epoch: state.position().epoch,
-        login: login.map(|login| login.id().to_string()).unwrap_or_default(),
+        login: login.id().to_string(),
     };
     grant::sign(&grant, |bytes| issuer.sign_grant(bytes)).map_err(|error| Problem::internal(&error))
 }

@@ -6,15 +6,14 @@ use selvedge_api::change::OpenConnector;
 use selvedge_cluster::Done;
 use selvedge_domain::state::Table;
 use selvedge_domain::{Id, offline};
-use selvedge_proto::feature::OFFLINE;
 use tokio::time::Instant;
 
 use crate::BrokerContext;
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Returns the connectors that may still carry offline sessions by an earlier state. Those that are not attached, or too
-/// old to confirm, are not waited for.
+/// Returns the connectors that may still carry offline sessions by an earlier state. Those that are not attached are not
+/// waited for.
 pub(crate) async fn open(context: &BrokerContext, done: &Done, deadline: Instant) -> Vec<OpenConnector> {
     let cluster = &context.cluster;
     if cluster.state().count(Table::OfflineGrant) == 0 {
@@ -33,9 +32,7 @@ pub(crate) async fn open(context: &BrokerContext, done: &Done, deadline: Instant
         // A position that the log lacks was made up by a broker, and keeps the connector from taking true ones.
         let confirming = done.position..=cluster.state().position();
         open.retain(|it| !confirmed(it.connector).is_some_and(|at| confirming.contains(&at)));
-        let can_confirm =
-            |connector| attached.get(&connector).is_some_and(|it| it.features.iter().any(|it| it == OFFLINE));
-        if !open.iter().any(|it| can_confirm(it.connector)) || Instant::now() >= deadline {
+        if !open.iter().any(|it| attached.contains_key(&it.connector)) || Instant::now() >= deadline {
             return open.into_iter().map(OpenConnector::from).collect();
         }
         tokio::time::sleep(LOOK_INTERVAL).await;

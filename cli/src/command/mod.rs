@@ -220,7 +220,6 @@ pub(crate) async fn pages<T: List + DeserializeOwned>(
 ) -> anyhow::Result<Verbatim<T>> {
     let mut page: Verbatim<T> = client.read(path, query).await?;
     let mut rows = page.take_rows();
-    // Earlier broker versions do not return `next`.
     while let Some(after) = next(&page) {
         page = client.read(path, &[query, &[("after", after)]].concat()).await?;
         rows.extend(page.take_rows());

@@ -72,10 +72,7 @@ pub(crate) async fn status(args: Args, global: &Global) -> anyhow::Result<ExitCo
 
 pub(crate) async fn whoami(args: Args, global: &Global) -> anyhow::Result<ExitCode> {
     let admin: Option<CallerView> = match global.selected_context()? {
-        Some(_) => match super::client(global)?.read("/api/v1/whoami", &[]).await {
-            Err(error) if error.is_not_found() => anyhow::bail!("the broker is too old for `whoami`: upgrade it"),
-            answer => Some(answer?),
-        },
+        Some(_) => Some(super::client(global)?.read("/api/v1/whoami", &[]).await?),
         None => None,
     };
     let client = current_status(args.seat).await?;

@@ -1,4 +1,4 @@
-//! The tree of commands as users see it: grouped help, examples, older spellings and shortcuts.
+//! The tree of commands as users see it: grouped help, examples and shortcuts.
 
 #[cfg(all(test, feature = "broker"))]
 mod tests;
@@ -23,16 +23,6 @@ const GROUPS: [(&str, &str); 7] = [
     ("CONFIGURATION AS CODE", "apply diff get rename delete revision import suggest"),
     ("OTHER", "context container version completions manual demo tour chaos"),
 ];
-/// Released spellings of commands that were renamed: the noun, the old verb and the new one.
-const RENAMED: [(&str, &str, &str); 7] = [
-    ("app", "add", "create"),
-    ("user", "add", "create"),
-    ("context", "add", "create"),
-    ("context", "remove", "delete"),
-    ("session", "cut", "close"),
-    ("request", "refuse", "deny"),
-    ("cluster", "raise-version", "finalise"),
-];
 /// One command to a line. It appears in the help of its command and, if it is the first for that command, of its noun.
 const EXAMPLES: &str = include_str!("examples.txt");
 const NOUN_EXAMPLES_MAX: usize = 4;
@@ -50,9 +40,8 @@ pub fn command_for(words: &[OsString]) -> Command {
 }
 
 fn build(is_needed: &dyn Fn(&Command) -> bool) -> Command {
-    let root = Args::command().mut_subcommands(|noun| {
-        if is_needed(&noun) { with_examples(with_old_spellings(noun), "selvedge") } else { noun }
-    });
+    let root =
+        Args::command().mut_subcommands(|noun| if is_needed(&noun) { with_examples(noun, "selvedge") } else { noun });
     let styles = root.get_styles();
     let literal = styles.get_literal();
     let mut list = String::new();
@@ -84,17 +73,6 @@ pub fn expand(mut words: Vec<OsString>) -> Vec<OsString> {
         _ => {}
     }
     words
-}
-
-fn with_old_spellings(mut noun: Command) -> Command {
-    let mut list = String::new();
-    for (name, old, new) in RENAMED {
-        if name == noun.get_name() {
-            noun = noun.mut_subcommands(|verb| if verb.get_name() == new { verb.alias(old) } else { verb });
-            list += &format!("  {old} is an older spelling of `{new}`\n");
-        }
-    }
-    if list.is_empty() { noun } else { with_command_list(noun, &format!("{{subcommands}}\n\n{list}")) }
 }
 
 fn with_command_list(command: Command, list: &str) -> Command {

@@ -74,12 +74,8 @@ fn other_spellings_mean_the_same() {
         ("user list --json", "users ls -o json"),
         ("user list", "user list -o text"),
         ("user create ann", "user add ann"),
-        ("app create a:1 --allow g", "app add a:1 --group g"),
+        ("app create a:1 --allow g", "app add a:1 --allow g"),
         ("get Segment", "get apps"),
-        ("context delete a", "context remove a"),
-        ("session close --user a", "session cut --user a"),
-        ("request deny 1-1", "request refuse 1-1"),
-        ("cluster finalise", "cluster raise-version"),
         ("client down", "down"),
         ("audit tail --follow", "logs -f"),
         ("client diag", "bugreport"),
@@ -87,10 +83,8 @@ fn other_spellings_mean_the_same() {
         ("group add-member sales ann", "group add sales ann"),
         ("group remove-member sales ann", "group remove sales ann"),
         ("app delete wiki", "app rm wiki --yes"),
-        ("key create --kind connector", "key create --type connector"),
         ("connector check --config /etc/selvedge/connector.toml", "connector check"),
         ("cluster doctor --config /etc/selvedge/broker.toml", "doctor"),
-        ("key list --made-by a", "join-token list --created-by a"),
     ] {
         assert_eq!(parse(&mut root, usual), parse(&mut root, other));
     }

@@ -27,11 +27,7 @@ const PORT_DEFAULT: u16 = 443;
 /// Asks the brokers of a token, one after the other.
 pub(super) async fn site_of(token: &JoinToken) -> anyhow::Result<Site> {
     let ask = async |address: &str| {
-        match Server::pinned(address.to_owned(), token.secret.pin()).ask("/enrol/v1/site", &json!({})).await {
-            // An earlier build.
-            Err(selvedge_link::enrol::Error::Refused { status: 404, .. }) => Ok(Site::default()),
-            answer => Ok(answer?),
-        }
+        Ok(Server::pinned(address.to_owned(), token.secret.pin()).ask("/enrol/v1/site", &json!({})).await?)
     };
     token.present(ask).await.map_err(|failure| failure.error)
 }
@@ -93,7 +89,7 @@ pub(super) async fn prepare(
     Ok(config)
 }
 
-/// The pins that this broker's cluster has had; empty before cluster version 4.
+/// The pins that this broker's cluster has had; empty until it has published its CA.
 pub(super) fn pins(config: &Valid) -> anyhow::Result<Vec<Pin>> {
     let history = Authorities::load(&config.node_dir()).context("cannot read the broker's certificate authorities")?;
     Ok(history.iter().flat_map(|history| &history.all).map(Authority::pin).collect())

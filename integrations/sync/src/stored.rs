@@ -140,7 +140,7 @@ struct Cursor(Option<Id>);
 
 impl Cursor {
     fn advance(&mut self, id: Id) -> Result<(), Error> {
-        // An older broker ignores `after`, and would repeat the first page for ever.
+        // A server that ignores `after` would repeat the first page for ever.
         if self.0.replace(id) < Some(id) { Ok(()) } else { Err(Error::Unsupported) }
     }
 

@@ -100,8 +100,6 @@ pub struct TokenView {
     /// Who created it, as `token/NAME`; null for the first token, and for those from before cluster version 3.
     pub made_by: Option<String>,
     /// For a reporter: the sources that belong to it.
-    #[serde(default)]
-    #[schema(required = true)]
     pub sources: Vec<String>,
 }
 
@@ -132,8 +130,6 @@ pub struct DirectoryView {
     /// Status of `selvedge directory sync`; null if the directory is not synchronised.
     pub sync: Option<crate::sync::SyncStatus>,
     /// True for the local directory, whose users administrators invite.
-    #[serde(default)]
-    #[schema(required = true)]
     pub local: bool,
 }
 

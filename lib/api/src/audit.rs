@@ -50,10 +50,10 @@ pub struct FoundList {
     pub records: Vec<AuditLine>,
     /// True if older records may match, too.
     pub more: bool,
-    /// With `more`: the value of `before` that continues the search at the same broker. Older brokers omit it.
+    /// With `more`: the value of `before` that continues the search at the same broker.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
-    /// Where damage on disk (SE0202) hides records that may match, as `stream/seq`. Older brokers omit it.
+    /// Where damage on disk (SE0202) hides records that may match, as `stream/seq`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub damaged: Vec<String>,
 }

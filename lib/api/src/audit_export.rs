@@ -57,7 +57,7 @@ impl Export {
         match page {
             Ok(page) => {
                 if page.more && page.next.is_none() {
-                    self.gaps.push(format!("{}: upgrade this broker to export its older records", broker.name));
+                    self.gaps.push(format!("{}: its older records cannot be searched", broker.name));
                 }
                 for place in &page.damaged {
                     let gap = format!("{}: its audit log is damaged at record {place} (SE0202)", broker.name);
@@ -163,7 +163,7 @@ mod tests {
             };
             file.push_str(&export.accept(index, answer));
         }
-        let expected = ["s/9", "s/8", "s/7", "s/5", "s/2", "s/1", "old: upgrade", "dead: timed out"];
+        let expected = ["s/9", "s/8", "s/7", "s/5", "s/2", "s/1", "old: its older records", "dead: timed out"];
         assert_eq!(file.lines().count(), expected.len(), "{file}");
         assert!(file.lines().zip(expected).all(|(row, text)| row.contains(text)), "{file}");
     }

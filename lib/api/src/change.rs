@@ -26,12 +26,8 @@ pub struct EnforcedInfo {
     /// Brokers that may not enforce it yet.
     pub open: Vec<OpenInfo>,
     /// If the change concerns agents: those that do not enforce it yet, such as because they are offline.
-    #[serde(default)]
-    #[schema(required = true)]
     pub open_agents: Vec<String>,
     /// If the change concerns applications with `offline_for`: the connectors that have not confirmed it.
-    #[serde(default)]
-    #[schema(required = true)]
     pub open_connectors: Vec<OpenConnector>,
 }
 

@@ -21,8 +21,7 @@ pub struct ObjectList {
     /// Objects, sorted by kind and name.
     pub objects: Vec<ConfigObject>,
     /// Names in these policies that match nothing, or now belong to a different identity.
-    #[serde(default)]
-    #[schema(value_type = Vec<Unresolved>, required = true)]
+    #[schema(value_type = Vec<Unresolved>)]
     pub unresolved: Vec<Verbatim<Unresolved>>,
     /// The objects that are managed by a repository.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -123,23 +122,15 @@ pub struct ApplyAnswer {
     /// Objects that changed or, in a dry run, would change. Unchanged objects are omitted.
     pub changed: Vec<ObjectChange>,
     /// Names in the submitted policies that match nothing, or now belong to a different identity.
-    #[serde(default)]
-    #[schema(required = true)]
     pub unresolved: Vec<Unresolved>,
     /// Effects of the submitted objects that their author may not expect.
-    #[serde(default)]
-    #[schema(required = true)]
     pub warnings: Vec<String>,
     /// Results of the tests in policies.
-    #[serde(default)]
-    #[schema(required = true)]
     pub tests: Tests,
     /// Who gains and who loses access; see the parameter `effects`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<crate::effects::AccessEffects>,
     /// In a dry run: number of open sessions on the responding broker that the change would end.
-    #[serde(default)]
-    #[schema(required = true)]
     pub ends_sessions: usize,
     /// Log position after the change; absent in a dry run.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -123,8 +123,6 @@ pub struct KeyView {
     /// Who created it, as `token/NAME` or `user/NAME`; null for those from before cluster version 3.
     pub made_by: Option<String>,
     /// True if its connectors are removed once they have been offline for an hour.
-    #[serde(default)]
-    #[schema(required = true)]
     pub ephemeral: bool,
 }
 

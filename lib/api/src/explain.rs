@@ -20,18 +20,12 @@ pub struct Explained {
     pub recorded: Option<AuditLine>,
     /// False if the caller's address, country and platform are unknown, because their client is not connected to this
     /// broker. Policies with such conditions may then give a different verdict.
-    #[serde(default = "assumed")]
-    #[schema(required = true)]
     pub connected: bool,
     /// False if the user is not signed in anywhere, and must sign in first.
-    #[serde(default = "assumed")]
-    #[schema(required = true)]
     pub logged_in: bool,
     /// Why access would fail although policy allows it, if known.
     pub obstacle: Option<String>,
     /// The steps of a connection, in order. With `then` or `policy_only`, only identity, application and policy.
-    #[serde(default)]
-    #[schema(required = true)]
     pub steps: Vec<AccessStep>,
 }
 
@@ -155,11 +149,6 @@ impl AccessStep {
     }
 }
 
-/// For what earlier brokers do not say.
-fn assumed() -> bool {
-    true
-}
-
 /// Reads a reason that only newer brokers know as `Unanswerable`. The verdict and its message are fields of their own.
 fn with_any_reason<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Explanation, D::Error> {
     let mut explanation = Value::deserialize(deserializer)?;
@@ -181,14 +170,10 @@ pub struct PathView {
     /// Application whose connectors are considered.
     pub segment: Option<String>,
     /// True if the traffic leaves from the workload's gateway, and takes no path through a broker.
-    #[serde(default)]
-    #[schema(required = true)]
     pub direct: bool,
     /// Node ID of the responding broker. Paths are rated as for a client connected to it.
     pub broker: String,
     /// Name of the responding broker.
-    #[serde(default)]
-    #[schema(required = true)]
     pub broker_name: String,
     /// Path that the session would take.
     pub chosen: Option<PairView>,
@@ -199,8 +184,6 @@ pub struct PathView {
     /// All paths, best first.
     pub candidates: Vec<CandidateView>,
     /// Connectors and instances that are failing, with the reason and for how long.
-    #[serde(default)]
-    #[schema(required = true)]
     pub failing: Vec<String>,
 }
 
@@ -210,14 +193,10 @@ pub struct PairView {
     /// Node ID of the broker.
     pub broker: String,
     /// Name of the broker.
-    #[serde(default)]
-    #[schema(required = true)]
     pub broker_name: String,
     /// ID of the connector.
     pub connector: String,
     /// Name of the connector.
-    #[serde(default)]
-    #[schema(required = true)]
     pub connector_name: String,
 }
 
@@ -227,8 +206,6 @@ pub struct BetterView {
     /// Node ID of the broker.
     pub broker: String,
     /// Name of the broker.
-    #[serde(default)]
-    #[schema(required = true)]
     pub broker_name: String,
     /// Time saved per round trip, milliseconds.
     pub saves_ms: f64,

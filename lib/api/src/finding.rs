@@ -77,7 +77,6 @@ kinds! {
     ConnectorGroupDown = "connector_group_down", Connector, Visible;
     ConnectorGroupUnused = "connector_group_unused", Connector, Visible;
     ConnectorOffline = "connector_offline", Connector, Masked;
-    ConnectorTooOld = "connector_too_old", Connector, Masked;
     ConnectorWithoutGroup = "connector_without_group", Connector, Visible;
     DenyHidden = "deny_hidden", Policy, Visible;
     DenyPassedByAddress = "deny_passed_by_address", Policy, Visible;
@@ -107,7 +106,6 @@ kinds! {
     PortalCertificate = "portal_certificate", Portal, Masked;
     PortalGroupEmpty = "portal_group_empty", Portal, Visible;
     PortalOffline = "portal_offline", Portal, Visible;
-    PortalTooOld = "portal_too_old", Portal, Masked;
     QuorumLost = "quorum_lost", Broker, Visible;
     RaiseEndsSessions = "raise_ends_sessions", Broker, Visible;
     ReceiverBehind = "receiver_behind", Receiver, Visible;
@@ -189,12 +187,10 @@ pub enum Subject<'a> {
 impl Subject<'_> {
     /// The text that identifies the subject among the findings of this kind.
     pub fn text(self, kind: FindingKind) -> String {
-        use FindingKind::{AgentRulesTooLarge, ConnectorTooOld, PortalTooOld};
-        let omits_id = matches!(kind, AgentRulesTooLarge | ConnectorTooOld | PortalTooOld);
         match self {
             Self::Cluster => "cluster".to_owned(),
             Self::Broker(name) | Self::Named(name) => name.to_owned(),
-            Self::Machine { name, .. } if omits_id => name.to_owned(),
+            Self::Machine { name, .. } if kind == FindingKind::AgentRulesTooLarge => name.to_owned(),
             Self::Machine { name, id } => format!("{name} ({id})"),
             Self::Remote { name, broker } => format!("{name} from {broker}"),
             Self::Job { name, broker } => format!("{name} on {broker}"),
@@ -217,7 +213,7 @@ mod tests {
         for (kind, subject, expected) in [
             (FindingKind::NoLeader, Subject::Cluster, ["no_leader", "cluster"]),
             (FindingKind::ConnectorOffline, machine, ["connector_offline", "dc (1-7)"]),
-            (FindingKind::ConnectorTooOld, machine, ["connector_too_old", "dc"]),
+            (FindingKind::AgentRulesTooLarge, machine, ["agent_rules_too_large", "dc"]),
             (FindingKind::BrokerDetour, Subject::Remote { name: "b", broker: "a" }, ["broker_detour", "b from a"]),
             (FindingKind::BuildOlder, Subject::Build { kind: "agent", build: "0.2.0" }, ["build_older", "agent 0.2.0"]),
         ] {

@@ -60,8 +60,6 @@ pub struct Health {
     /// Problems found.
     pub findings: Vec<Finding>,
     /// Informational notes: the last backup, and machines that connect through a proxy or over a WebSocket.
-    #[serde(default)]
-    #[schema(required = true)]
     pub notes: Vec<String>,
 }
 

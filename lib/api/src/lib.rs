@@ -1,6 +1,6 @@
 //! Requests and answers of the admin API, shared by the server, the console and the command line.
 //!
-//! **Invariant:** the answers of every released broker can be read. A field that was added since is an `Option` or has a
+//! **Invariant:** the answers of brokers from 0.5.0 on can be read. A field that was added since is an `Option` or has a
 //! default, and `#[schema(required = true)]` says that current brokers always send it. All other fields are required, so
 //! a mismatch is an error.
 //! **Invariant:** unknown fields of answers are ignored, and a value from a set that may grow is a `String` or [`Open`].

@@ -46,8 +46,6 @@ pub struct DeviceView {
     /// True if it was revoked.
     pub revoked: bool,
     /// True if an administrator has disabled it.
-    #[serde(default)]
-    #[schema(required = true)]
     pub disabled: bool,
     /// True if quarantined after a restore and not yet released.
     pub held: bool,
@@ -113,18 +111,12 @@ pub struct WorkloadView {
     /// Its site, if it is behind a gateway.
     pub site: Option<String>,
     /// Its addresses there.
-    #[serde(default)]
-    #[schema(required = true)]
     pub addresses: Vec<String>,
     /// Number of instances enrolled.
     pub instances: u64,
     /// Names of the join rules that enrol it.
-    #[serde(default)]
-    #[schema(required = true)]
     pub join_rules: Vec<String>,
     /// Number of instances currently enrolled by join rules.
-    #[serde(default)]
-    #[schema(required = true)]
     pub joined: usize,
     /// True if it was revoked.
     pub revoked: bool,
@@ -150,12 +142,8 @@ pub struct ConnectorView {
     /// Name of its connector group.
     pub group: String,
     /// True if several machines use its identity and keep replacing each other: enrol each machine on its own.
-    #[serde(default)]
-    #[schema(required = true)]
     pub copied: bool,
     /// True if the cluster removes it automatically after it goes offline.
-    #[serde(default)]
-    #[schema(required = true)]
     pub ephemeral: bool,
     /// Its state as each broker sees it.
     pub seen: Vec<SeenView>,
@@ -173,8 +161,6 @@ pub struct SeenView {
     /// Targets that do not respond.
     pub down: Vec<String>,
     /// Targets in `down` that the connector's own `allow` list does not contain.
-    #[serde(default)]
-    #[schema(required = true)]
     pub not_allowed: Vec<String>,
     /// Start of this state: cluster time in milliseconds.
     pub since_ms: u64,

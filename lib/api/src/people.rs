@@ -23,8 +23,6 @@ pub struct UserView {
     /// `active` in the directory.
     pub active: bool,
     /// True if an administrator has disabled the user.
-    #[serde(default)]
-    #[schema(required = true)]
     pub disabled: bool,
     /// True if quarantined after a restore. The quarantine ends when the directory provisions the user again.
     pub held: bool,
@@ -33,8 +31,6 @@ pub struct UserView {
     /// Number of devices that are not revoked.
     pub devices: usize,
     /// Number of devices on which the user is signed in.
-    #[serde(default)]
-    #[schema(required = true)]
     pub logins: usize,
     /// Increases when the user is disabled, deleted or revoked.
     pub generation: u64,
@@ -42,21 +38,15 @@ pub struct UserView {
     /// `expired` (needs a new invitation), `passkey`, `password` or `locked`.
     pub account: Option<String>,
     /// True if the user's account has the role `owner`.
-    #[serde(default)]
-    #[schema(required = true)]
     pub owner: bool,
     /// Administrator roles of the user's groups, such as `admin` or `team lead of payments`, by the name of the group.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub group_roles: BTreeMap<String, String>,
     /// True if the user is enabled, and has yet to accept an invitation.
-    #[serde(default)]
-    #[schema(required = true)]
     pub pending: bool,
     /// End date: cluster time in milliseconds.
     pub expires_ms: Option<u64>,
     /// True once the end date has passed.
-    #[serde(default)]
-    #[schema(required = true)]
     pub expired: bool,
     /// End dates of memberships, by the name of the group: cluster time in milliseconds.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -124,20 +114,12 @@ pub struct GroupView {
     /// Number of members.
     pub members: usize,
     /// The administrator's role of its members, or `none`. Team leads get `hidden`.
-    #[serde(default = "no_role")]
-    #[schema(required = true)]
     pub role: String,
     /// True if it was created here, and false if a directory owns it.
-    #[serde(default)]
-    #[schema(required = true)]
     pub created_here: bool,
     /// True if it is disabled, and so grants no access.
-    #[serde(default)]
-    #[schema(required = true)]
     pub disabled: bool,
     /// Its name, as `directory/name` if another group has the same one.
-    #[serde(default)]
-    #[schema(required = true)]
     pub unique_name: String,
 }
 
@@ -343,8 +325,4 @@ pub struct Regrouped {
 pub struct Which {
     /// `user/ann@corp.example`, `user/1-42`, `device/laptop` or `device/1-43`: a unique name, or an ID.
     pub subject: String,
-}
-
-fn no_role() -> String {
-    "none".to_owned()
 }

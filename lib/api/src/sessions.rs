@@ -34,12 +34,8 @@ pub struct SessionInfo {
     /// True once data can flow; false while the session is being authorised and connected.
     pub carried: bool,
     /// True if the session has lost its path, and its connector is waiting for it to resume.
-    #[serde(default)]
-    #[schema(required = true)]
     pub paused: bool,
     /// True if the broker has admitted it without a quorum, by the application's `offline_for`.
-    #[serde(default)]
-    #[schema(required = true)]
     pub offline: bool,
     /// How long each phase took until data could flow, once it can.
     pub setup: Option<Setup>,

@@ -2,13 +2,10 @@ use selvedge_domain::Id;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use utoipa::PartialSchema as _;
 
-use crate::access::{ChangedMaker, NewToken, TokenView};
-use crate::config::{ApplyAnswer, ObjectChange, SimulateRequest, Unresolved};
+use crate::access::NewToken;
+use crate::config::{ObjectChange, SimulateRequest, Unresolved};
 use crate::enrolment::NewKey;
-use crate::health::Health;
-use crate::machines::ConnectorView;
 use crate::people::GroupList;
 use crate::record::{AdminChange, Record};
 use crate::{Open, Verbatim};
@@ -23,29 +20,10 @@ fn assert_round_trip<T: Serialize + DeserializeOwned>(json: &Value) {
 }
 
 fn group(name: &str) -> Value {
-    json!({ "id": "1-2", "directory": "corp", "display_name": name, "members": 2, "colour": name })
-}
-
-#[test]
-fn answers_of_earlier_releases_are_read() {
-    let enforced = json!({ "complete": true, "receipts": [], "open": [] });
-    let applied = json!({ "revision": 2, "dry_run": false, "changed": [], "position": "1-9", "enforced": enforced });
-    assert_eq!(read::<ApplyAnswer>(&applied).position, Some(Id::new(1, 9)));
-    assert!(read::<ChangedMaker>(&json!({ "position": "1-9" })).made.is_none());
-    let token = json!({ "id": "1-2", "name": "ci", "role": "admin", "revoked": false });
-    assert_eq!(read::<TokenView>(&token).valid, None);
-    assert_eq!(read::<GroupList>(&json!({ "groups": [group("sales")], "more": false })).groups[0].role, "none");
-    let connector = json!({
-        "id": "1-5", "name": "fra", "group": "dc", "up": true, "enrolled_ms": 1, "revoked": false, "held": false,
-        "seen": [{ "broker": "1", "broker_name": "b1", "up": true, "down": [], "since_ms": 1 }],
-    });
-    assert!(read::<ConnectorView>(&connector).machine.up);
-}
-
-#[test]
-fn a_field_that_only_earlier_releases_lack_is_required_by_the_schema() {
-    assert!(read::<Health>(&json!({ "healthy": true, "broker": "b1", "findings": [] })).notes.is_empty());
-    assert_eq!(json!(Health::schema())["required"], json!(["healthy", "broker", "findings", "notes"]));
+    json!({
+        "id": "1-2", "directory": "corp", "display_name": name, "members": 2, "colour": name,
+        "role": "none", "created_here": false, "disabled": false, "unique_name": name,
+    })
 }
 
 #[test]
@@ -60,7 +38,7 @@ fn a_field_that_is_omitted_when_empty_is_not_required() {
 }
 
 #[test]
-fn requests_omit_unset_fields_that_earlier_releases_refuse() {
+fn requests_omit_unset_fields() {
     assert_round_trip::<NewToken>(&json!({ "name": "ci", "role": "admin" }));
     assert_round_trip::<NewKey>(&json!({ "kind": "broker", "name": "b2", "target": "", "uses": 1, "life_s": 60 }));
     let change = json!({ "objects": [], "deletes": [], "expect_revision": null, "dry_run": true, "prune": false });

@@ -1,6 +1,6 @@
 //! Sends this broker's journal to another broker as it grows.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use selvedge_broker_core::routing::Routing;
@@ -30,7 +30,7 @@ const LAST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Copies the journal to another broker until `stop`, and then its end.
 pub async fn run(cluster: Cluster, log: Log, routing: std::sync::Arc<Routing>, stop: CancellationToken) {
-    let mut sender = Sender { cluster, log, routing, full: BTreeMap::new(), too_old: BTreeSet::new() };
+    let mut sender = Sender { cluster, log, routing, full: BTreeMap::new() };
     loop {
         if let Some(holder) = sender.holder() {
             tokio::select! {
@@ -38,12 +38,7 @@ pub async fn run(cluster: Cluster, log: Log, routing: std::sync::Arc<Routing>, s
                 // The holder may have stopped, or be overloaded: perhaps another one is better now.
                 Err(error) = sender.copy_to(holder) => {
                     ::metrics::counter!(metrics::COPY_FAILURES).increment(1);
-                    if error.code() == Code::Unimplemented {
-                        sender.too_old.insert(holder);
-                    } else {
-                        sender.too_old.remove(&holder);
-                    }
-                    if matches!(error.code(), Code::FailedPrecondition | Code::Unimplemented) {
+                    if error.code() == Code::FailedPrecondition {
                         sender.full.insert(holder, Instant::now() + FULL_PAUSE);
                     }
                     tracing::debug!(holder, %error, "cannot copy the audit journal; retrying");
@@ -70,8 +65,6 @@ struct Sender {
     routing: std::sync::Arc<Routing>,
     /// Brokers that could not store a copy, and until when that counts.
     full: BTreeMap<u64, Instant>,
-    /// Brokers whose build keeps no copies.
-    too_old: BTreeSet<u64>,
 }
 
 impl Sender {
@@ -88,7 +81,7 @@ impl Sender {
 
     /// Returns true if the cluster has no other broker that could ever keep a copy.
     fn is_alone(&self) -> bool {
-        possible_holders(&self.cluster.state(), self.cluster.node()).all(|row| self.too_old.contains(&row.node))
+        possible_holders(&self.cluster.state(), self.cluster.node()).next().is_none()
     }
 
     async fn copy_to(&self, holder: u64) -> Result<std::convert::Infallible, Status> {

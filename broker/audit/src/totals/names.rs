@@ -65,15 +65,6 @@ impl Names {
         Self { current, holders }
     }
 
-    /// Corrects the last sessions that a broker of an earlier release has returned for an application.
-    pub fn correct_application(&self, id: Id, mut last: BTreeMap<String, LastUse>) -> Uses {
-        let names = Vec::from_iter(self.of(id));
-        last.retain(|_, it| names.iter().any(|name| self.holder(name, it.at_ms) == Some(id)));
-        // That broker also leaves out the sessions under a former name that another application has now.
-        let ambiguous = names.into_iter().filter(|name| self.is_shared(name, u64::MAX)).map(str::to_owned).collect();
-        Uses { last, ambiguous }
-    }
-
     /// Lists a principal's last sessions under the current names of their applications.
     ///
     /// The keys of `stored` are `application/ID/name`, or a bare name from an earlier release.

@@ -10,7 +10,7 @@
 //! | `change` or `incident`, time, text | [`Mark`] |
 //! | `use`, principal, `application/ID/name`; and `use`, `application/ID`, principal | [`LastUse`] |
 //! | `use`, principal, application's name | [`LastUse`], written only by earlier releases |
-//! | `use`, `Segment/name`, principal | [`LastUse`] of any application with that name, which earlier releases read |
+//! | `use`, `Segment/name`, principal | [`LastUse`] of any application with that name |
 //! | `login`, principal | the time of the last sign-in |
 //! | `status`, user's ID or name, time, change | [`StatusChange`] |
 

@@ -144,7 +144,7 @@ impl Tally {
         for key in [
             (principal.clone(), format!("{subject}/{}", about.segment_name.to_lowercase())),
             (subject, principal.clone()),
-            // For the reviews of an earlier release, if the broker is rolled back to one.
+            // For requests about a name that no application has any more.
             (application(&about.segment_name), principal.clone()),
         ] {
             let last = self.uses.entry(key).or_default();

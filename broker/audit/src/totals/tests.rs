@@ -178,8 +178,6 @@ fn totals_that_were_kept_by_name_count_for_the_application_that_had_the_name() {
     let first_ms = begun_ms - begun_ms % SLOT_MS;
     let sessions = |id| store.counts_of_application(id, &names, first_ms..first_ms + DAY_MS).unwrap().sessions;
     assert_eq!([sessions(old), sessions(new)], [1, 0]);
-    let answered = [("user/1-1".to_owned(), LastUse { at_ms: begun_ms, end: String::new() })].into();
-    assert_eq!(summary(names.correct_application(new, answered)), (String::new(), 1));
 
     // A later session of the same user does not displace the one without an ID.
     let mut close = serde_json::json!(samples(0).iter().find(|record| record.kind() == "session.close"));

@@ -22,7 +22,7 @@ use selvedge_proto::jobs;
 use selvedge_proto::relay::copies_client::CopiesClient;
 use selvedge_proto::relay::{RecordedReply, RecordedRequest};
 use tokio::time::Instant;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::journal::{Checked, Left};
 use crate::{AdminChange, Log, Record, Recovered, metrics};
@@ -192,14 +192,9 @@ impl Witness {
         let replies = join_all(nodes.iter().map(|node| self.ask(*node, request.clone()))).await;
         let mut turn = Duration::ZERO;
         for (node, reply) in nodes.into_iter().zip(replies) {
-            match reply {
-                Ok(reply) => {
-                    turn += if node < own { TURN } else { Duration::ZERO };
-                    self.take_reply(node, reply, asked);
-                }
-                // An earlier build makes up for its own changes when it starts.
-                Err(status) if status.code() == Code::Unimplemented => self.pending.retain(|_, it| it.proposer != node),
-                Err(_) => {}
+            if let Ok(reply) = reply {
+                turn += if node < own { TURN } else { Duration::ZERO };
+                self.take_reply(node, reply, asked);
             }
         }
         if self.log.failure().is_none() && !selvedge_cluster::planted::is("changes-without-witness") {

@@ -17,7 +17,7 @@ use selvedge_broker_context::limit::{self, Who};
 use selvedge_cluster::{Done, ProposeError};
 use selvedge_domain::command::ProviderLogout;
 use selvedge_domain::rows::{Directory, User};
-use selvedge_domain::{Asker, Body, Feature};
+use selvedge_domain::{Asker, Body};
 use selvedge_proto::places::prefix;
 use serde_json::json;
 
@@ -39,8 +39,6 @@ enum Error {
     Form,
     #[error("no directory has the token's issuer (`iss`) and client ID (`aud`)")]
     NoDirectory,
-    #[error("back-channel logout needs cluster version 4: run `selvedge cluster finalise`")]
-    Version,
     #[error(transparent)]
     Provider(#[from] oidc::Error),
     #[error(transparent)]
@@ -68,9 +66,6 @@ pub(super) async fn receive(
 
 async fn log_out(context: &IdentityContext, source: SocketAddr, form: &[u8]) -> Result<(), Error> {
     let token = token_in(form).ok_or(Error::Form)?;
-    if !context.cluster.state().supports(Feature::BackChannelLogout) {
-        return Err(Error::Version);
-    }
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let directories: Vec<Directory> = context.cluster.state().rows::<Directory>().collect();
     // Directories can share a client, and a failure in one must not keep the users of another signed in.

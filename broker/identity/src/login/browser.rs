@@ -19,12 +19,11 @@ use selvedge_broker_context::route::Source;
 use selvedge_domain::command::AnswerLoginCode;
 use selvedge_domain::limits::ADMIN_LOGIN_MS_MAX;
 use selvedge_domain::name::Host;
-use selvedge_domain::policy::CAUTIOUS_SINCE;
 use selvedge_domain::rows::{Directory, LoginCode, PortalGroup};
 use selvedge_domain::{Asker, Body, Id, spec};
 use serde::Deserialize;
 
-use super::cookies::{self, SINGLE, cookie};
+use super::cookies::{self, cookie};
 use super::openid::{self, Callback};
 use super::page::{Link, SUBMIT_SCRIPT, problem, render};
 use super::restart::{self, outdated};
@@ -337,9 +336,7 @@ pub(super) async fn proceed(
             return Ok(leave(context, request, directory, None).await);
         }
         // Google cannot be made to ask again. The login counts, but never as a recent one.
-        if context.cluster.state().version() >= CAUTIOUS_SINCE {
-            (verified.login_ms, verified.lacks_time) = (now_ms, true);
-        }
+        (verified.login_ms, verified.lacks_time) = (now_ms, true);
     }
     if let Some(why) = verified.request.step_up.missing_in(&verified.strength) {
         return Err(Stop::new(StatusCode::FORBIDDEN, "Stronger authentication required", why));
@@ -377,8 +374,7 @@ pub(super) async fn proceed(
     } else {
         format!("Sign in {name} on this machine?")
     };
-    let response = cookies::set(render(StatusCode::OK, &heading, &content), &cookie, &value, LOGIN_MS);
-    Ok(if cookies::needs_single(context) { cookies::set(response, SINGLE, &value, LOGIN_MS) } else { response })
+    Ok(cookies::set(render(StatusCode::OK, &heading, &content), &cookie, &value, LOGIN_MS))
 }
 
 /// Name and value of the cookie that ties a confirmation to its browser.
@@ -490,9 +486,9 @@ async fn confirm(
         return restart::expired(&context, &verified.request);
     }
     let (name, value) = confirmation_cookie(&nonce);
-    let Some(name) = [name.as_str(), SINGLE].into_iter().find(|name| cookie(&headers, name) == Some(&*value)) else {
+    if cookie(&headers, &name) != Some(&*value) {
         return outdated();
-    };
+    }
     let Some(code_sha256) = verified.request.code_sha256.as_deref().and_then(|code| hex::decode(code).ok()) else {
         return outdated();
     };
@@ -505,7 +501,7 @@ async fn confirm(
     match context.cluster.propose(Asker::BROKER, body, None).await {
         Ok(_) => {
             let page = render(StatusCode::OK, "You are signed in", &SignedInPage { is_for_terminal: true });
-            cookies::delete(page, name)
+            cookies::delete(page, &name)
         }
         Err(error) => stopped(&context, &request, Stop::new(StatusCode::CONFLICT, "Sign-in failed", error.to_string())),
     }

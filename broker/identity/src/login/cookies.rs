@@ -3,12 +3,6 @@
 
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::Response;
-use selvedge_domain::policy::CAUTIOUS_SINCE;
-
-use crate::IdentityContext;
-
-/// The only cookie in which earlier brokers look for a step of any login. A later login in the same browser overwrites it.
-pub(super) const SINGLE: &str = "__Host-selvedge-login";
 
 /// The value of a cookie.
 pub fn cookie<'a>(headers: &'a HeaderMap, wanted: &str) -> Option<&'a str> {
@@ -19,11 +13,6 @@ pub fn cookie<'a>(headers: &'a HeaderMap, wanted: &str) -> Option<&'a str> {
 pub(super) fn all(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
     let pairs = headers.get_all(header::COOKIE).iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b';'));
     pairs.filter_map(|pair| str::from_utf8(pair).ok()?.trim().split_once('='))
-}
-
-/// Returns true if the next step could reach a broker that knows only [`SINGLE`].
-pub(super) fn needs_single(context: &IdentityContext) -> bool {
-    context.cluster.state().version() < CAUTIOUS_SINCE
 }
 
 /// Sets a cookie that browsers send with links from other sites, but not with their forms.

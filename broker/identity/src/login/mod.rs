@@ -148,12 +148,10 @@ impl Request {
 }
 
 /// What a browser carries while its user is at the identity provider.
-#[derive(Serialize, Deserialize)]
 struct Visit {
     request: Request,
     directory: Id,
     /// What the next three are derived from.
-    #[serde(skip)]
     seed: String,
     state: String,
     nonce: String,

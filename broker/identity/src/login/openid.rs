@@ -2,7 +2,6 @@
 
 use axum::http::HeaderMap;
 use axum::response::Response;
-use selvedge_domain::policy::CAUTIOUS_SINCE;
 use selvedge_domain::rows::{Directory, ProviderSession};
 use selvedge_domain::spec;
 use serde::Deserialize;
@@ -26,7 +25,6 @@ pub(super) struct Callback {
 
 /// What a visit asks the provider for.
 pub(super) fn start<'a>(context: &IdentityContext, settings: &spec::Directory, visit: &'a Visit) -> Start<'a> {
-    let is_cautious = context.cluster.state().version() >= CAUTIOUS_SINCE;
     Start {
         redirect_uri: &visit.redirect_uri,
         state: &visit.state,
@@ -34,7 +32,7 @@ pub(super) fn start<'a>(context: &IdentityContext, settings: &spec::Directory, v
         verifier: &visit.verifier,
         hint: visit.hint.as_deref(),
         anew: visit.request.anew,
-        max_age_s: is_cautious.then(|| life_ms(context, &visit.request, settings) / 1_000),
+        max_age_s: Some(life_ms(context, &visit.request, settings) / 1_000),
         levels: visit.request.step_up.levels_to_ask(settings),
         without: &visit.request.refused_scopes,
     }
@@ -88,7 +86,7 @@ async fn verified(
     let lacks_address = needs_address && verified_address(&issued.claims, &settings.domains).is_err();
     let lacks_claim = settings.claims.values().any(|name| matches!(issued.claims.said(name), Said::Nothing));
     let mut is_complete = true;
-    if lacks_address || (lacks_claim && state.version() >= CAUTIOUS_SINCE) {
+    if lacks_address || lacks_claim {
         match context.providers.add_user_info(&settings, &mut issued).await {
             Ok(()) => {}
             Err(error) if lacks_address => return Err(error),
@@ -105,7 +103,7 @@ async fn verified(
     }
     let may_hold = |scope: &str, name: &str| scope != GROUPS || name == GROUPS;
     let lacks_scope = |name: &str| issued.lacking_scopes.iter().any(|scope| may_hold(scope, name));
-    let was_asked = |name: &str| is_complete && !(state.version() >= CAUTIOUS_SINCE && lacks_scope(name));
+    let was_asked = |name: &str| is_complete && !lacks_scope(name);
     let said = |name: &str| match claims.said(name) {
         Said::Nothing if !was_asked(name) && !claims.has(name) => Said::Withheld,
         said => said,

@@ -14,7 +14,7 @@ use selvedge_broker_core::secrets::Field;
 use selvedge_domain::command::{ConfirmLogins, ConfirmedLogin, GithubMember, LogOut};
 use selvedge_domain::rows::{Broker, Directory, Login, SecretScope, User};
 use selvedge_domain::state::Table;
-use selvedge_domain::{Asker, Body, Feature, Id, State, sha256, spec};
+use selvedge_domain::{Asker, Body, Id, State, sha256, spec};
 use selvedge_proto::jobs;
 use tokio_util::sync::CancellationToken;
 
@@ -233,8 +233,7 @@ async fn check(
                         .is_some_and(|now| now.value == sealed.value)
             });
             if is_same {
-                let body =
-                    Body::LogOut(LogOut { login: login.id(), refused: state.supports(Feature::ProviderSignOut) });
+                let body = Body::LogOut(LogOut { login: login.id(), refused: true });
                 end(context, state, login, &user, body, &why).await;
             }
             Ok(None)

@@ -13,7 +13,7 @@ use selvedge_domain::rows::{Sealed, SecretScope};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{Confirmation, Failed, Request, Verified, Visit};
+use super::{Confirmation, Failed, Request, Verified};
 use crate::IdentityContext;
 
 /// A step of a login. Data of one step cannot be passed off as that of another.
@@ -23,10 +23,6 @@ pub(super) trait Step: Serialize + DeserializeOwned {
 
 impl Step for Request {
     const NAME: &'static str = "request";
-}
-
-impl Step for Visit {
-    const NAME: &'static str = "visit";
 }
 
 impl Step for Verified {

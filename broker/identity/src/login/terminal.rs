@@ -22,12 +22,11 @@ use selvedge_broker_core::issuer::Csr;
 use selvedge_broker_core::overload::Work;
 use selvedge_broker_core::secrets::Field;
 use selvedge_domain::command::{AskLoginCode, LogIn, LogInOn, LogOut, NewDevice, Subject, UserFields};
-use selvedge_domain::policy::CAUTIOUS_SINCE;
 use selvedge_domain::rows::{
     AUTH_TIME, Broker, BrokerRole, ClaimValues, Directory, Login, LoginCode, SecretScope, User,
 };
 use selvedge_domain::state::{IndexKey, Table};
-use selvedge_domain::{Asker, Body, Feature, Id, State as Applied};
+use selvedge_domain::{Asker, Body, Id, State as Applied};
 use selvedge_proto::identity::{Anchors, Authorities, Peer};
 use selvedge_proto::renewal::Renewal;
 use selvedge_proto::tls::system_time;
@@ -324,7 +323,7 @@ async fn client(context: &IdentityContext, verified: Verified, finish: Finish) -
     let (grant, enrolled) = match proof {
         Proof::Device(peer) => {
             let (state, now_ms) = (context.cluster.state(), context.cluster.now_ms());
-            let grant = issuing::grant_of(&state, &issuer, device, &peer.spki_sha256, now_ms)?;
+            let grant = issuing::grant_of(&state, &issuer, device, &peer.spki_sha256)?;
             (Some(STANDARD.encode(grant)), None)
         }
         Proof::Csr(csr) => (None, Some(issuing::certified(context, &issuer, device, &csr).await?)),
@@ -412,7 +411,6 @@ pub(super) async fn log_in(context: &IdentityContext, verified: Verified, on: Lo
         _ if github.is_some() => Login::GITHUB,
         _ => "oidc",
     };
-    let strength = if state.version() >= CAUTIOUS_SINCE { verified.strength.clone() } else { Default::default() };
     let body = Body::LogIn(LogIn {
         directory: verified.directory,
         subject: verified.subject.clone(),
@@ -436,9 +434,9 @@ pub(super) async fn log_in(context: &IdentityContext, verified: Verified, on: Lo
             .cloned()
             .chain(verified.lacks_time.then(|| AUTH_TIME.to_owned()))
             .collect(),
-        methods: strength.methods,
-        levels: strength.levels,
-        provider_session: verified.provider_session.clone().filter(|_| state.supports(Feature::BackChannelLogout)),
+        methods: verified.strength.methods.clone(),
+        levels: verified.strength.levels.clone(),
+        provider_session: verified.provider_session.clone(),
         local: verified.local,
         github,
     });

@@ -15,12 +15,14 @@ use selvedge_broker_context::bearer::sha256;
 use selvedge_domain::Id;
 use serde::{Deserialize, Serialize};
 
-use super::cookies::{self, SINGLE};
+use super::cookies;
 use super::portal::ForPortal;
-use super::sealed::{Step, from_short_text, from_text, to_short_text, to_text};
+use super::sealed::{Step, from_short_text, to_short_text};
 use super::{LOGIN_MS, Purpose, Request, Strength, Visit};
 use crate::IdentityContext;
 
+/// The start of the name of each visit's cookie.
+const COOKIE_PREFIX: &str = "__Host-selvedge-login-";
 /// How long a browser keeps a visit. After [`LOGIN_MS`], that only tells where to begin again.
 const KEPT_MS: u64 = 12 * 3_600_000;
 /// Bytes of all visits of a browser: about 25 of them. The other half of a request's headers is for tabs that begin at the
@@ -77,12 +79,8 @@ pub(super) fn keep(
 ) -> Result<Response, Problem> {
     // SAML providers send the browser back with a form, for which browsers keep other cookies to themselves.
     let same_site = if is_saml { "None" } else { "Lax" };
-    let name = format!("{SINGLE}-{}", hex::encode(&sha256(&visit.state)[..4]));
-    let response = cookies::set_for(response, &name, &to_short_text(context, &pack(visit))?, KEPT_MS, same_site);
-    Ok(match cookies::needs_single(context) {
-        true => cookies::set_for(response, SINGLE, &to_text(context, visit)?, LOGIN_MS, same_site),
-        false => response,
-    })
+    let name = format!("{COOKIE_PREFIX}{}", hex::encode(&sha256(&visit.state)[..4]));
+    Ok(cookies::set_for(response, &name, &to_short_text(context, &pack(visit))?, KEPT_MS, same_site))
 }
 
 /// The visits that began in this browser, newest first. They may have expired.
@@ -121,8 +119,8 @@ struct Kept<'a> {
 
 /// Newest first.
 fn in_cookies<'a>(context: &IdentityContext, headers: &'a HeaderMap) -> Vec<Kept<'a>> {
-    let open = |text: &str| from_short_text(context, text).map(unpack).or_else(|| from_text(context, text));
-    let own = cookies::all(headers).filter(|(name, _)| name.starts_with(SINGLE));
+    let open = |text: &str| from_short_text(context, text).map(unpack);
+    let own = cookies::all(headers).filter(|(name, _)| name.starts_with(COOKIE_PREFIX));
     let mut all: Vec<_> =
         own.map(|(name, text)| Kept { name, bytes: name.len() + text.len(), visit: open(text) }).collect();
     all.sort_by_key(|kept| Reverse(kept.visit.as_ref().map(|visit| visit.at_ms)));

@@ -8,8 +8,8 @@
 use axum::response::Response;
 use reqwest::Url;
 use selvedge_broker_context::Problem;
+use selvedge_domain::State;
 use selvedge_domain::rows::PortalGroup;
-use selvedge_domain::{Feature, State};
 use serde::{Deserialize, Serialize};
 
 use super::page::Link;
@@ -33,8 +33,7 @@ impl Step for Destination {
 /// OpenID Connect's `state`: that of the visit, followed by the sealed destination.
 pub(super) fn to_state(context: &IdentityContext, visit: &Visit) -> Result<String, Problem> {
     let destination = shortened(&destination(&visit.request), IN_STATE_BYTES_MAX);
-    // Earlier brokers compare the whole parameter.
-    if destination.is_empty() || !context.cluster.state().supports(Feature::SignInDestination) {
+    if destination.is_empty() {
         return Ok(visit.state.clone());
     }
     Ok(format!("{}.{}", visit.state, to_text(context, &Destination(destination))?))

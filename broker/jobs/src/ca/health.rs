@@ -8,7 +8,7 @@ use selvedge_domain::State;
 use selvedge_domain::rows::{CaAuthority, CaPhase};
 use selvedge_types::span;
 
-use super::{SINCE_VERSION, report};
+use super::report;
 use crate::JobsContext;
 
 const DAY_MS: u64 = 86_400_000;
@@ -24,8 +24,7 @@ const ROOT_KEY_GRACE: Duration = Duration::from_secs(4 * 3_600);
 /// Reports an expiring CA and an unfinished rotation.
 pub(crate) fn findings(context: &JobsContext, state: &State, now_ms: u64) -> Vec<Finding> {
     let Some(ca) = report::row(context, state) else { return Vec::new() };
-    let is_finalised = state.version() >= SINCE_VERSION;
-    let mut findings = Vec::from_iter(ca.trusted().filter_map(|authority| expiry(authority, is_finalised, now_ms)));
+    let mut findings = Vec::from_iter(ca.trusted().filter_map(|authority| expiry(authority, now_ms)));
     if ca.phase() != CaPhase::Idle && now_ms.saturating_sub(ca.phase_since_ms) > PHASE_MS_MAX {
         let progress = report::examine(context, state).map_or_else(|problem| problem.detail, |it| it.progress());
         let message = format!("a CA rotation is unfinished, so two CAs are trusted ({progress})");
@@ -61,14 +60,12 @@ fn root_key(context: &JobsContext, broker: &str) -> Option<(Finding, bool)> {
     Some((Finding::new(FindingKind::RootKeyOnBroker, Subject::Broker(broker), message, next), is_new))
 }
 
-pub(super) fn expiry(authority: &CaAuthority, is_finalised: bool, now_ms: u64) -> Option<Finding> {
+pub(super) fn expiry(authority: &CaAuthority, now_ms: u64) -> Option<Finding> {
     let expires_ms = authority.expires_ms();
     let (warning_ms, cure) = if expires_ms < authority.own_expires_ms {
         (IMPORT_WARNING_MS, "have your own CA sign it again, with `selvedge ca csr` and `selvedge ca import`")
-    } else if is_finalised {
-        (WARNING_MS, "run `selvedge ca renew --root-key FILE`")
     } else {
-        (WARNING_MS, "run `selvedge cluster finalise`, then `selvedge ca renew --root-key FILE`")
+        (WARNING_MS, "run `selvedge ca renew --root-key FILE`")
     };
     let finding = |kind: FindingKind, what: &str| {
         let message = format!("the certificate authority (CA) {what} (SE0426)");

@@ -28,9 +28,6 @@ use crate::JobsContext;
 pub use driver::{drive, measure_expiry};
 pub use report::status;
 
-/// The cluster version that put the CA into the log.
-const SINCE_VERSION: u32 = 4;
-
 /// Who changes the CA.
 pub enum Operator {
     /// An owner, through the API.
@@ -96,10 +93,6 @@ pub async fn answer(context: &Arc<JobsContext>, operator: &Operator, request: Ca
 }
 
 async fn export(context: &JobsContext) -> Result<CaExport, Problem> {
-    if context.cluster.state().version() < SINCE_VERSION {
-        let anchors = &context.anchors;
-        return Ok(CaExport { fingerprint: anchors.pin().to_string(), certificates: anchors.to_pem(), history: None });
-    }
     let (state, history) = published(context).await?;
     let ca = state.ca().ok_or_else(unpublished)?;
     let mut certificates = Vec::new();
@@ -140,10 +133,6 @@ pub(crate) fn issuer(context: &JobsContext) -> Result<&Arc<Issuer>, Problem> {
 /// A state with everything committed so far, and the history of the CA in it.
 pub(crate) async fn published(context: &JobsContext) -> Result<(Arc<State>, Authorities), Problem> {
     let mut state = context.newest().await?;
-    if state.version() < SINCE_VERSION {
-        let detail = "this requires cluster version 4: upgrade all brokers, then run `selvedge cluster finalise`";
-        return Err(Problem::conflict(detail));
-    }
     // Issuers publish the CA by themselves, but a request can follow a setup or an upgrade more quickly.
     if state.ca_revision() == 0 {
         let publish = issuer(context)?.upkeep(&state).map_err(refused)?.ok_or_else(unpublished)?;

@@ -12,7 +12,7 @@ use selvedge_domain::command::Subject;
 use selvedge_domain::rows::{self, Broker, Ca, CaAuthority, Readmission};
 use selvedge_proto::identity::{Authority, History, Standing, sha256};
 
-use super::{SINCE_VERSION, health, refused, unpublished};
+use super::{health, refused, unpublished};
 use crate::JobsContext;
 
 /// A holder of a certificate, and whether it is connected.
@@ -102,7 +102,7 @@ pub(super) fn examine(context: &JobsContext, state: &State) -> Result<CaStatus, 
         can_finish: phase == CaPhase::SignNew && blocking_total == 0,
         next: None,
     };
-    let expiry = health::expiry(ca.signing(), state.version() >= SINCE_VERSION, now_ms);
+    let expiry = health::expiry(ca.signing(), now_ms);
     let readmit = (compromised.is_some() && state.rows::<Readmission>().any(|row| !row.rejected))
         .then(|| "review the machines that await readmission with `selvedge cluster readmit`".to_owned());
     let is_restored = state.cluster().is_some_and(|it| it.held_before_epoch != 0);

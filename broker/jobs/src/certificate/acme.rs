@@ -28,8 +28,6 @@ const RESERVE_MS: u64 = 120_000;
 const RESERVE_RETRY: Duration = Duration::from_secs(30);
 /// How long to wait until every broker has the challenge.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// Before this cluster version, only a reservation can make other brokers wait.
-const DEFERRALS_SINCE: u32 = 4;
 
 /// What the log has for the public name.
 pub struct Public {
@@ -270,11 +268,8 @@ async fn record_failure(
     wait: Option<Duration>,
 ) -> Result<Done, Failure> {
     if let Some(wait_ms) = wait.map(|wait| wait.as_millis() as u64) {
-        if context.cluster.state().version() >= DEFERRALS_SINCE {
-            let deferral = OrderDeferral { authority: settings.directory.clone(), wait_ms, error };
-            return step(context, OrderStep::Deferred(deferral), Vec::new()).await;
-        }
-        step(context, OrderStep::Reserve(wait_ms.max(RESERVE_MS)), Vec::new()).await?;
+        let deferral = OrderDeferral { authority: settings.directory.clone(), wait_ms, error };
+        return step(context, OrderStep::Deferred(deferral), Vec::new()).await;
     }
     step(context, OrderStep::Failed(error), Vec::new()).await
 }

@@ -8,11 +8,10 @@ use selvedge_broker_context::names::some_of;
 use selvedge_broker_core::decision::Indexes;
 use selvedge_broker_identity::login::CHECK_INTERVAL;
 use selvedge_cluster::Status;
-use selvedge_domain::policy::{self, CAUTIOUS_SINCE, GapKind, Principal};
-use selvedge_domain::rows::{Account, Agent, Connector, Directory, Group, Login, MailStatus, Maker, Site};
+use selvedge_domain::policy::{self, GapKind, Principal};
+use selvedge_domain::rows::{Account, Agent, Directory, Group, Login, MailStatus, Maker, Site};
 use selvedge_domain::state::Table;
-use selvedge_domain::{Feature, Id, State};
-use selvedge_proto::feature::{DIALLED_ADDRESS, RULES_IN_PARTS};
+use selvedge_domain::{Id, State};
 
 use crate::JobsContext;
 
@@ -31,7 +30,7 @@ pub(crate) fn findings(context: &JobsContext, state: &State, status: &Status) ->
     };
     let mut findings: Vec<Finding> =
         policy::gaps(state, &indexes.segments, &indexes.policies).into_iter().map(gap).collect();
-    findings.extend(machines(context, state, &policy::denies_of_networks(state, &indexes.policies)));
+    findings.extend(oversized_rules(context, state));
     findings.extend(leavers(state, status.now_ms));
     findings.extend(twins(state));
     findings.extend(super::delegation::findings(state));
@@ -47,39 +46,18 @@ pub(crate) fn findings(context: &JobsContext, state: &State, status: &Status) ->
     findings
 }
 
-/// Agents and connectors that cannot enforce what policies say. `denies` are the policies that deny networks.
-fn machines(context: &JobsContext, state: &State, denies: &[String]) -> Vec<Finding> {
-    let (is_cautious, mut findings) = (state.version() >= CAUTIOUS_SINCE, Vec::new());
-    for (id, machine) in context.edge.iter().flat_map(|edge| edge.machines()) {
-        let has = |feature: &str| machine.features.iter().any(|own| own == feature);
-        if let Some(Agent { name, site, .. }) = state.by_id(id).filter(|_| machine.rules_too_large) {
-            let site = state.by_id::<Site>(site).map(|site| site.name).unwrap_or_default();
-            let effect = if is_cautious {
-                "is missing some allow rules"
-            } else {
-                "keeps its previous rules; from cluster version 3, it drops some allow rules instead"
-            };
-            let message = format!("the rules of site `{site}` are too large for agent `{name}`, which {effect}");
-            let next = if has(RULES_IN_PARTS) {
-                "split the site into smaller sites"
-            } else {
-                "upgrade the agent, or split the site into smaller sites"
-            };
-            let subject = Subject::Machine { name: &name, id };
-            findings.push(Finding::new(FindingKind::AgentRulesTooLarge, subject, message, next));
-        }
-        if let Some(Connector { name, .. }) = state.by_id(id).filter(|_| !denies.is_empty() && !has(DIALLED_ADDRESS)) {
-            let when = if is_cautious { "" } else { "from cluster version 3, " };
-            let message = format!(
-                "connector `{name}` does not report resolved addresses, so {when}deny rules for networks apply to all \
-                 its host names: {}",
-                some_of(denies, "policies")
-            );
-            let subject = Subject::Machine { name: &name, id };
-            findings.push(Finding::new(FindingKind::ConnectorTooOld, subject, message, "upgrade the connector"));
-        }
-    }
-    findings
+/// Agents whose site has more rules than they can take.
+fn oversized_rules(context: &JobsContext, state: &State) -> Vec<Finding> {
+    let finding = |id: Id| {
+        let Agent { name, site, .. } = state.by_id(id)?;
+        let site = state.by_id::<Site>(site).map(|site| site.name).unwrap_or_default();
+        let message =
+            format!("the rules of site `{site}` are too large for agent `{name}`, which is missing some allow rules");
+        let subject = Subject::Machine { name: &name, id };
+        Some(Finding::new(FindingKind::AgentRulesTooLarge, subject, message, "split the site into smaller sites"))
+    };
+    let machines = context.edge.iter().flat_map(|edge| edge.machines());
+    machines.filter(|(_, machine)| machine.rules_too_large).filter_map(|(id, _)| finding(id)).collect()
 }
 
 /// Administrators who have left, and whose automation still works.
@@ -112,9 +90,8 @@ fn twins(state: &State) -> Vec<Finding> {
     let finding = |name: String| {
         let ids = Some(state.all_named(Table::Group, &name)).filter(|ids| ids.len() > 1)?;
         let groups: Vec<String> = ids.into_iter().filter_map(|id| Some(state.unique_name(&state.by_id(id)?))).collect();
-        let policies = if state.supports(Feature::NamesakeDenies) { "an allow rule" } else { "an allow or deny rule" };
         let message = format!(
-            "the groups {} have the same name, and {policies} with that name matches only one of them",
+            "the groups {} have the same name, and an allow rule with that name matches only one of them",
             some_of(&groups, "groups")
         );
         let next = "add all members to one group (in the directory, if it manages the group), then delete the other \

@@ -2,7 +2,6 @@
 
 use selvedge_api::cluster::CertificateView;
 use selvedge_api::health::{Finding, FindingKind, Subject};
-use selvedge_domain::policy::CAUTIOUS_SINCE;
 
 use super::certificate_ends;
 use crate::JobsContext;
@@ -21,13 +20,7 @@ pub fn view(context: &JobsContext) -> CertificateView {
     };
     let settings =
         context.site.acme.as_ref().filter(|settings| !context.has_valid_files() && is_wanted(context, Some(settings)));
-    let error = match context.cluster.state().version() {
-        ..CAUTIOUS_SINCE => {
-            Some("this requires cluster version 3: finalise the upgrade with `selvedge cluster finalise`".to_owned())
-        }
-        _ => context.public.row().map(|row| row.error),
-    };
-    let error = error.filter(|error| settings.is_some() && !error.is_empty());
+    let error = context.public.row().map(|row| row.error).filter(|error| settings.is_some() && !error.is_empty());
     CertificateView { name: context.public.name.clone(), source: source.to_owned(), ends_ms, error }
 }
 

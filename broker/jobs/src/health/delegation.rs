@@ -1,11 +1,11 @@
-//! Reports team leads who were deleted or whose invitation no longer works, and denies that a lead may evade.
+//! Reports team leads who were deleted or whose invitation no longer works, and applications that stop working with a disabled one.
 
 use selvedge_api::health::{Finding, FindingKind, Subject};
+use selvedge_domain::State;
 use selvedge_domain::policy::{is_there, name_now};
-use selvedge_domain::rows::{Account, Delegation, Policy, PortRange, Reference, Segment, User};
+use selvedge_domain::rows::{Account, Delegation, PortRange, Reference, Segment, User};
 use selvedge_domain::spec::Object;
-use selvedge_domain::state::{IndexKey, Table};
-use selvedge_domain::{Feature, State};
+use selvedge_domain::state::Table;
 
 /// Most applications that one warning names.
 const ALIASES_NAMED_MAX: usize = 10;
@@ -20,7 +20,7 @@ pub(crate) fn findings(state: &State) -> Vec<Finding> {
 
 /// Warnings for a transaction that has written `objects`.
 pub fn warnings(before: &State, after: &State, objects: &[&Object]) -> Vec<String> {
-    let mut warnings = possible_aliases(before, after, objects);
+    let mut warnings = possible_aliases(before, after);
     for row in after.rows::<Delegation>() {
         let is_written = objects.iter().any(|object| matches!(object, Object::Delegation(it) if it.name == row.name));
         let gone = row.leads.iter().filter(|lead| !is_there(after, lead) && (is_written || is_there(before, lead)));
@@ -71,18 +71,12 @@ fn voided_invitation(before: &State, after: &State, account: &Account) -> Option
     })
 }
 
-/// Warns when a delegated application is denied or disabled, but others on its ports are not. Only connectors know
-/// whether those lead to the same server. Once denies cover it, the comparison of states reports them instead.
-fn possible_aliases(before: &State, after: &State, objects: &[&Object]) -> Vec<String> {
+/// Warns when a delegated application is disabled, but others on its ports are not. Only connectors know whether those
+/// lead to the same server.
+fn possible_aliases(before: &State, after: &State) -> Vec<String> {
     if after.count(Table::Delegation) == 0 {
         return Vec::new();
     }
-    let is_covered = after.supports(Feature::AliasDenies);
-    let denies = Vec::from_iter(objects.iter().filter_map(|object| match object {
-        Object::Policy(_) if is_covered => None,
-        Object::Policy(written) => after.find::<Policy>(IndexKey::name(&written.name)).filter(Policy::is_deny),
-        _ => None,
-    }));
     let is_blocked = |segment: &Segment| segment.disabled && !segment.disabled_by_lead;
     let segments = Vec::from_iter(after.rows::<Segment>());
     let mut warnings = Vec::new();
@@ -91,28 +85,14 @@ fn possible_aliases(before: &State, after: &State, objects: &[&Object]) -> Vec<S
         let open = || team().filter(|it| !is_blocked(it));
         for segment in team().filter(|it| is_blocked(it)) {
             if !before.by_id::<Segment>(segment.id()).is_some_and(|old| is_blocked(&old)) {
-                warnings.extend(alias_warning("you are disabling", segment, open(), is_covered));
-            }
-        }
-        for policy in &denies {
-            let named = Vec::from_iter(policy.references.iter().filter_map(|it| it.id));
-            let is_named = |it: &Segment| it.groups.iter().chain(&it.id).any(|id| named.contains(id));
-            let cause = format!("policy `{}` covers", policy.name);
-            // A denied network covers its aliases.
-            for segment in team().filter(|it| is_named(it) && !it.hosts.is_empty()) {
-                warnings.extend(alias_warning(&cause, segment, open().filter(|it| !is_named(it)), false));
+                warnings.extend(alias_warning(segment, open()));
             }
         }
     }
     warnings
 }
 
-fn alias_warning<'a>(
-    cause: &str,
-    segment: &Segment,
-    others: impl Iterator<Item = &'a Segment>,
-    is_covered: bool,
-) -> Option<String> {
+fn alias_warning<'a>(segment: &Segment, others: impl Iterator<Item = &'a Segment>) -> Option<String> {
     let is_shared = |range: &PortRange| {
         segment
             .ports
@@ -123,16 +103,10 @@ fn alias_warning<'a>(
     let names = Vec::from_iter(aliases.by_ref().take(ALIASES_NAMED_MAX).map(|it| format!("`{}`", it.name))).join(", ");
     let more = if aliases.next().is_some() { " and more" } else { "" };
     let (name, names) = (&segment.name, Some(names).filter(|names| !names.is_empty())?);
-    Some(match is_covered {
-        true => format!(
-            "{cause} the delegated application `{name}`: the team's others on its ports ({names}{more}) stop working \
-             too if they have the same address"
-        ),
-        false => format!(
-            "{cause} the delegated application `{name}`, but its lead may have another name for the same server \
-             ({names}{more}): to be sure, deny its application group or its address"
-        ),
-    })
+    Some(format!(
+        "you are disabling the delegated application `{name}`: the team's others on its ports ({names}{more}) stop \
+         working too if they have the same address"
+    ))
 }
 
 #[cfg(test)]
@@ -155,8 +129,8 @@ mod tests {
     }
 
     #[test]
-    fn denying_or_disabling_a_delegated_application_names_its_possible_aliases() {
-        let mut replica = Replica::of_version(4);
+    fn disabling_a_delegated_application_names_its_possible_aliases() {
+        let mut replica = Replica::new();
         replica.done(replica.owner(), apply(group_objects()));
         let delegation = DELEGATION.replace("networks", "hosts: ['*.pay.test'], networks");
         let yaml = format!("{{kind: Group, name: leads}}\n---\n{{kind: Zone, name: pay.test}}\n---\n{delegation}");
@@ -167,17 +141,13 @@ mod tests {
                  connector_groups: [g], disabled: {disabled}}}"
             )
         };
-        let deny = |target: &str| format!("{{kind: Policy, name: p, deny: {{groups: [leads], {target}}}}}");
         for (yaml, aliases) in [
             (segment("a", 443, false), None),
             (segment("b", 443, false), None),
             (segment("c", 22, false), None),
-            (deny("segments: [a]"), Some("`b`")),
-            (deny("segments: [a, b]"), None),
-            (deny("segments: [c]"), None),
-            (deny("segment_groups: [pay]"), None),
+            (segment("c", 22, true), None),
             (segment("b", 443, true), Some("`a`")),
-            (deny("segments: [a]"), None),
+            (segment("b", 443, true), None),
         ] {
             let warning = warned(&mut replica, Apply { puts: objects(&yaml), ..Apply::default() });
             assert_eq!(warning.split(['(', ')']).nth(1), aliases, "{yaml}");

@@ -62,8 +62,6 @@ pub(crate) fn cloned(context: &JobsContext, state: &State) -> Vec<Finding> {
         );
         Some(Finding::new(FindingKind::MachineCloned, Subject::Machine { name: &name, id }, message, next))
     };
-    // Older brokers report only cloned connectors, and only to routing.
-    let is_connector_cloned = |id: Id| context.routing.as_ref().is_some_and(|routing| routing.is_copied(id));
     let machines = context.edge.iter().flat_map(|edge| edge.machines());
-    machines.filter(|(id, it)| it.copied || is_connector_cloned(*id)).filter_map(|(id, _)| finding(id)).collect()
+    machines.filter(|(_, machine)| machine.copied).filter_map(|(id, _)| finding(id)).collect()
 }

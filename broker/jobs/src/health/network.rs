@@ -7,7 +7,6 @@ use selvedge_broker_context::names::name_of;
 use selvedge_domain::limits::{ADDRESSES_MAX, ADDRESSES_PER_PRINCIPAL_MAX};
 use selvedge_domain::rows::{Address, Portal};
 use selvedge_domain::{Id, State};
-use selvedge_proto::feature::WEB_APPLICATIONS_3;
 
 use crate::JobsContext;
 
@@ -27,20 +26,6 @@ pub(crate) fn examine(context: &JobsContext, state: &State) -> (Vec<Finding>, Ve
         let name = || name_of(state, id).unwrap_or_else(|| id.to_string());
         if !machine.way.is_empty() {
             notes.push(format!("`{}` connects {}", name(), machine.way));
-        }
-        if let Some(portal) = state.by_id::<Portal>(id)
-            && !machine.features.iter().any(|it| it == WEB_APPLICATIONS_3)
-            && let Some(application) =
-                state.web_applications_of(portal.group).iter().find(|it| it.spec.needs_version_3())
-        {
-            let message = format!(
-                "portal `{}` is too old for web application `{}`: it hides applications with pinned certificates or \
-                 identity headers, and does not support tokens",
-                name(),
-                application.spec.name
-            );
-            let subject = Subject::Machine { name: &name(), id };
-            findings.push(Finding::new(FindingKind::PortalTooOld, subject, message, "upgrade the portal"));
         }
         if !machine.block_lists.is_empty() {
             let message = format!("`{}` reports: {}", name(), machine.block_lists);

@@ -159,7 +159,7 @@ mod tests {
             (
                 Object::Machine(EnrolKind::Connector, id),
                 "block_list_unreadable a (1-7), connector_ejected a (1-7), connector_offline a (1-7), \
-                 connector_too_old a, exit_not_enabled a (1-7), machine_not_ready a (1-7)",
+                 exit_not_enabled a (1-7), machine_not_ready a (1-7)",
             ),
             (
                 Object::Machine(EnrolKind::Agent, id),

@@ -6,7 +6,6 @@ use selvedge_broker_context::names::name_of;
 use selvedge_domain::phone::PhoneStatus;
 use selvedge_domain::rows::{Device, Group, PortalGroup};
 use selvedge_domain::{Id, State as Applied};
-use selvedge_proto::feature::PHONES;
 
 use crate::JobsContext;
 
@@ -69,7 +68,7 @@ pub fn view(context: &JobsContext, state: &Applied, group: PortalGroup) -> Optio
 /// Why no phone can connect to a portal group although access is on.
 pub fn problem(context: &JobsContext, state: &Applied, group: Id) -> Option<&'static str> {
     let access = state.phone_access(group).filter(|access| access.enabled)?;
-    let mut own = state.portals_of(group);
+    let own = state.portals_of(group);
     if own.is_empty() {
         return Some("the group has no portal");
     }
@@ -77,13 +76,8 @@ pub fn problem(context: &JobsContext, state: &Applied, group: Id) -> Option<&'st
         return Some("the brokers have not created the group's key yet");
     }
     // Only brokers with an edge hear from portals.
-    let attached = context.edge.as_ref()?.machines();
-    own.retain(|portal| super::machines::is_portal_up(context, portal));
-    if own.is_empty() {
-        return Some("no portal is online");
-    }
-    let is_too_old = |id: Id| attached.get(&id).is_some_and(|machine| !machine.features.iter().any(|it| it == PHONES));
-    own.iter().all(|portal| is_too_old(portal.id())).then_some("the portals need an upgrade")
+    context.edge.as_ref()?;
+    (!own.iter().any(|portal| super::machines::is_portal_up(context, portal))).then_some("no portal is online")
 }
 
 /// The endpoint in a phone's configuration, if its portal group now has another. It may still work.

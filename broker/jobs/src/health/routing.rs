@@ -6,7 +6,7 @@ use selvedge_api::health::{Finding, FindingKind, Subject};
 use selvedge_broker_core::routing::Failing;
 use selvedge_domain::rows::{Connector, Segment};
 use selvedge_domain::{Id, State};
-use selvedge_proto::feature::{EXIT, INSTANCES, OFFLINE};
+use selvedge_proto::feature::EXIT;
 
 use crate::JobsContext;
 
@@ -39,45 +39,24 @@ pub(super) fn findings(context: &JobsContext, state: &State) -> Vec<Finding> {
         0 => finding,
         more => Finding { message: format!("{} (and {more} more like it)", finding.message), ..finding },
     });
-    let ignoring = too_old(context, state, INSTANCES, "`check` and `balance`", |it| it.check.is_some() || it.balance);
-    let offline = too_old(context, state, OFFLINE, "`offline_for`", |it| it.offline_ms > 0);
-    let no_exits = lacking(context, state, EXIT, |it| it.exit && !it.disabled).into_iter().map(|(id, name)| {
+    let no_exits = refusing_exits(context, state).into_iter().map(|(id, name)| {
         let message = format!("connector `{name}` is in the group of an exit, but refuses its traffic");
-        let next =
-            "add `exit = true` to its configuration file and restart it; an earlier release must be upgraded first";
+        let next = "add `exit = true` to its configuration file and restart it";
         Finding::new(FindingKind::ExitNotEnabled, Subject::Machine { name: &name, id }, message, next)
     });
-    counted.chain(ignoring).chain(offline).chain(no_exits).collect()
+    counted.chain(no_exits).collect()
 }
 
-fn too_old(
-    context: &JobsContext,
-    state: &State,
-    needed: &str,
-    fields: &str,
-    uses: fn(&Segment) -> bool,
-) -> Vec<Finding> {
-    let finding = |(id, name): (Id, String)| {
-        let message = format!("connector `{name}` ignores the {fields} of its applications");
-        Finding::new(
-            FindingKind::ConnectorTooOld,
-            Subject::Machine { name: &name, id },
-            message,
-            "upgrade the connector",
-        )
-    };
-    lacking(context, state, needed, uses).into_iter().map(finding).collect()
-}
-
-/// The connectors without a feature that one of their applications needs, with their names.
-fn lacking(context: &JobsContext, state: &State, needed: &str, uses: fn(&Segment) -> bool) -> Vec<(Id, String)> {
-    let demanding = state.rows::<Segment>().filter(uses);
-    let groups = BTreeSet::from_iter(demanding.flat_map(|it| it.connector_groups));
+/// The connectors that are in the group of an exit without `exit = true` in their own file, with their names.
+fn refusing_exits(context: &JobsContext, state: &State) -> Vec<(Id, String)> {
+    let exits = state.rows::<Segment>().filter(|segment| segment.exit && !segment.disabled);
+    let groups = BTreeSet::from_iter(exits.flat_map(|exit| exit.connector_groups));
     let machines = context.edge.iter().flat_map(|edge| edge.machines());
-    let old = machines.filter(|(_, it)| !it.features.iter().any(|feature| feature == needed));
-    old.filter_map(|(id, _)| {
-        let Connector { name, group, .. } = state.by_id(id)?;
-        groups.contains(&group?).then_some((id, name))
-    })
-    .collect()
+    let refusing = machines.filter(|(_, machine)| !machine.features.iter().any(|feature| feature == EXIT));
+    refusing
+        .filter_map(|(id, _)| {
+            let Connector { name, group, .. } = state.by_id(id)?;
+            groups.contains(&group?).then_some((id, name))
+        })
+        .collect()
 }

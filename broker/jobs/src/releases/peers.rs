@@ -95,7 +95,7 @@ impl Peer {
         others.map(|row| Self { cluster: cluster.clone(), node: row.node, name: row.name }).collect()
     }
 
-    /// None if the broker is down, or its build predates updates.
+    /// None if the broker is down.
     pub(crate) async fn update(&self) -> Option<BrokerUpdate> {
         let mut client = AdminClient::new(self.cluster.channel(self.node));
         Some(timeout(ASK_TIMEOUT, client.update(BrokerUpdateRequest {})).await.ok()?.ok()?.into_inner())

@@ -130,8 +130,6 @@ fn for_log(report: &SyncReport, run: Option<&SyncRun>) -> ReportSync {
 
 async fn propose(context: &Arc<ScimContext>, asked: &Asked, report: ReportSync) -> Result<Directory, Error> {
     let body = Body::ChangeSync(ChangeSync { directory: asked.directory, change: Some(SyncChange::Report(report)) });
-    // Checked here, so that a sync that waits for an upgrade does not fill the audit log.
-    body.needs_at_most(context.cluster.state().version()).map_err(|error| Problem::invalid(error.to_string()))?;
     let changed = context.change(&asked.caller, &Wanted::default(), "sync.report", &asked.caller.name, body).await?;
     let state = changed.state(context)?;
     own(&state, asked)

@@ -253,7 +253,7 @@ fn lease(config: &Valid<Config>, stored: &AtRest, report: &mut Report) {
     }
 }
 
-/// An upgraded cluster keeps the earlier rules until an owner raises the version.
+/// An upgraded cluster keeps its version until an owner finalises the upgrade.
 fn rules(stored: &AtRest, report: &mut Report) {
     let version = stored.state.version();
     if version < VERSION {
@@ -269,9 +269,6 @@ fn rules(stored: &AtRest, report: &mut Report) {
 /// Checks the keys that seal secrets: a broker that lacks one cannot use them.
 fn secrets(brokers: &[rows::Broker], stored: &AtRest, node: &Node, report: &mut Report) {
     let state = &stored.state;
-    if !state.has_secrets() {
-        return;
-    }
     if let Err(message) = &node.sealing_key
         && brokers.iter().any(|broker| broker.node == node.id)
     {

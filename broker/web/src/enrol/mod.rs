@@ -41,8 +41,6 @@ use serde::Deserialize;
 use super::Context;
 use crate::Route;
 
-pub use selvedge_broker_context::issuing::GRANT_REPEAT_MS;
-
 pub(super) fn routes() -> Vec<Route> {
     let route = |path: &str, handlers| Route { path: path.to_owned(), need: Need::Nothing, read: None, handlers };
     vec![

@@ -15,7 +15,7 @@ use selvedge_broker_core::issuer::DEVICE_LIFETIME_MS;
 use selvedge_broker_edge::standing::{self, Unfit};
 use selvedge_domain::command::{CertificateIssued, RequestReadmission, Subject};
 use selvedge_domain::rows::{AuthorityStanding, Certificate, Readmission};
-use selvedge_domain::{Asker, Body, Feature, State};
+use selvedge_domain::{Asker, Body, State};
 use selvedge_proto::identity::Peer;
 use selvedge_proto::lineage::{Claim, QUARANTINED};
 use selvedge_proto::renewal::Renewal;
@@ -87,7 +87,7 @@ pub(crate) async fn admit(
         let knows = state.row::<Certificate>(old.serial.as_bytes()).and_then(|row| row.knows);
         let certificate = CertificateIssued { replaces: old.serial, knows, ..certificate }.in_force(state);
         ("readmit", Body::CertificateIssued(certificate), Ok(()))
-    } else if state.supports(Feature::Readmission) && !has_lost_authority(context, state, peer) {
+    } else if !has_lost_authority(context, state, peer) {
         let waiting = waiting(state, subject, peer);
         if state.row::<Readmission>(&peer.spki_sha256).is_some_and(|row| now_ms < row.asked_ms + REFRESH_MS) {
             return Err(waiting);

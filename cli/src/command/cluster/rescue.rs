@@ -21,9 +21,6 @@ pub struct RecoverOwner {
     /// Local user to invite as an owner; an existing user's passkey or password is reset
     #[arg(long, value_name = "USER", default_value = "recovery-owner")]
     owner: String,
-    /// First finalise the upgrade to cluster version 4; older releases then no longer start
-    #[arg(long)]
-    finalise: bool,
     #[command(flatten)]
     of: OfBroker,
 }
@@ -31,9 +28,6 @@ pub struct RecoverOwner {
 #[derive(Debug, clap::Args)]
 #[command(arg = output::json_flag())]
 pub struct RewindTime {
-    /// First finalise the upgrade to cluster version 4; older releases then no longer start
-    #[arg(long)]
-    finalise: bool,
     #[command(flatten)]
     of: OfBroker,
 }
@@ -57,9 +51,6 @@ pub(crate) async fn recover_owner(args: RecoverOwner, global: &Global) -> anyhow
     let config = args.of.load(global)?.config;
     let pin = node::pin(&config)?.context("this machine has no broker: run the command on a voter")?;
     let stored = Contexts::load()?;
-    if args.finalise {
-        local::finalise(&config.data_dir).await?;
-    }
     let recovered = local::recover_owner(&config.data_dir, owner).await?;
     let endpoints: Result<Vec<_>, _> = recovered.endpoints.iter().map(|url| api::endpoint(url)).collect();
     let context =
@@ -104,9 +95,6 @@ pub(crate) fn save_context(mut stored: Contexts, host: &str, context: Context) -
 
 pub(crate) async fn rewind_time(args: RewindTime, global: &Global) -> anyhow::Result<ExitCode> {
     let config = args.of.load(global)?.config;
-    if args.finalise {
-        local::finalise(&config.data_dir).await?;
-    }
     let by_ms = local::rewind_time(&config.data_dir).await?;
     if output::is_json() {
         output::json(&json!({ "rewound_ms": by_ms }))?;

@@ -101,8 +101,8 @@ pub(crate) async fn remove(kind: Kind, id: String, client: Client) -> anyhow::Re
             return Ok(());
         }
         crate::command::warn(format_args!(
-            "warning: `enforce` is not kept, because it was unconfirmed or the cluster version is below 4: once the new \
-             agent has joined, run `selvedge agent mode enforce --host {name}`"
+            "warning: `enforce` is not kept, because it was unconfirmed: once the new agent has joined, run \
+             `selvedge agent mode enforce --host {name}`"
         ));
     }
     let body = Deletion::new(KeyKind::from(kind).into(), id.clone());

@@ -168,7 +168,6 @@ fn show(sessions: &[Listed]) -> anyhow::Result<()> {
     ];
     let row = |Listed { view, endpoint }: &Listed| {
         let session = &view.session;
-        // Brokers of earlier builds do not send names.
         output::cells![
             session.session,
             view.principal_name.as_ref().unwrap_or(&session.principal),

@@ -87,11 +87,7 @@ pub(crate) async fn of_caller(client: &Client, app_group: Option<&str>) -> anyho
 
 /// The application groups to which the caller's changes are limited.
 pub(crate) async fn led_groups(client: &Client) -> anyhow::Result<Vec<String>> {
-    match client.read::<CallerView>("/api/v1/whoami", &[]).await {
-        // Brokers without this route have no delegations either.
-        Err(error) if error.is_not_found() => Ok(Vec::new()),
-        caller => Ok(caller?.scopes),
-    }
+    Ok(client.read::<CallerView>("/api/v1/whoami", &[]).await?.scopes)
 }
 
 async fn list(client: &Client) -> anyhow::Result<()> {

@@ -10,7 +10,7 @@ use selvedge_domain::name::is_invisible;
 use selvedge_domain::spec::{Group, Kind, Object};
 
 use super::account;
-use super::identity::{Filter, Several, say_if_more};
+use super::identity::{Filter, Several};
 use crate::api::{Client, Wait};
 use crate::args::Global;
 use crate::command::policy::{lifecycle, object};
@@ -139,23 +139,17 @@ async fn list(client: &Client, Filter { name }: Filter) -> anyhow::Result<ExitCo
         crate::command::pages(client, "/api/v1/groups", &[("name", name)], |page: &GroupList| page.next.clone())
             .await?;
     let row = |it: &GroupView| {
-        // Earlier brokers send no unique name.
-        let name = if it.unique_name.is_empty() { &it.display_name } else { &it.unique_name };
         let directory = if it.created_here && it.directory.is_empty() { "local" } else { &it.directory }.to_owned();
         let status = if it.disabled { "disabled" } else { "enabled" }.to_owned();
-        output::cells![it.id, *name, directory, it.members, it.role, status]
+        output::cells![it.id, it.unique_name, directory, it.members, it.role, status]
     };
     output::list(&answer, &["id", "name", "directory", "members", "role", "status"], row)?;
-    say_if_more(answer.more && !output::is_json())
+    Ok(ExitCode::SUCCESS)
 }
 
 /// The name under which a group can be changed here.
 async fn local_name(client: &Client, name: &str) -> anyhow::Result<String> {
     let group = lookup::group(client, name).await?;
-    // Earlier brokers do not say which groups are local.
-    if group.unique_name.is_empty() && ["", "local"].contains(&group.directory.as_str()) {
-        return Ok(name.to_owned());
-    }
     ensure!(group.created_here, "group `{name}` is managed by directory `{}`: change it there", group.directory);
     Ok(group.unique_name.clone())
 }

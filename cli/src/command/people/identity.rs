@@ -79,11 +79,3 @@ pub(crate) async fn set(kind: &str, action: &str, which: Which, global: &Global)
     let answer = crate::command::client(global)?.change(Method::POST, &path, &body, which.wait).await?;
     super::made::changed(answer, &format!("{kind} `{}` {action}d", output::clean(&which.name)))
 }
-
-/// Ends a table that may be incomplete, because earlier brokers return only the first page.
-pub(crate) fn say_if_more(has_more: bool) -> anyhow::Result<ExitCode> {
-    if has_more {
-        output::line("... and more; use `--name` to narrow the list")?;
-    }
-    Ok(ExitCode::SUCCESS)
-}

@@ -8,7 +8,7 @@ use selvedge_api::access::{LoginList, LoginsOf, MadeView};
 use selvedge_api::people::{UserList, UserView};
 use selvedge_api::user_export::{UserExport, UserFilter, UserStatus};
 
-use super::identity::{Filter, Several, Which, say_if_more, set};
+use super::identity::{Filter, Several, Which, set};
 use crate::args::Global;
 use crate::lookup::{self, Show};
 use crate::{NO, output};
@@ -129,7 +129,7 @@ async fn list(selection: Selection, global: &Global) -> anyhow::Result<ExitCode>
         ]
     };
     output::list(&answer, &headers, row)?;
-    say_if_more(answer.more && !output::is_json())
+    Ok(ExitCode::SUCCESS)
 }
 
 async fn export(selection: Selection, global: &Global) -> anyhow::Result<ExitCode> {

@@ -288,16 +288,11 @@ fn changes(answer: &ApplyAnswer) -> Vec<(Key, String)> {
 }
 
 pub(crate) async fn all(client: &Client, query: &[(&str, String)]) -> anyhow::Result<ObjectList> {
+    let mut query = query.to_vec();
     if query.iter().all(|(name, _)| *name != "kind") {
-        let mut with_new_kinds = query.to_vec();
-        with_new_kinds.push(("all_kinds", true.to_string()));
-        match client.read::<ObjectList>("/api/v1/objects", &with_new_kinds).await {
-            // Older brokers know neither the parameter nor those kinds.
-            Err(Error::Refused { status: 400 | 422, .. }) => {}
-            answer => return Ok(answer?.with_disabled()),
-        }
+        query.push(("all_kinds", true.to_string()));
     }
-    Ok(client.read::<ObjectList>("/api/v1/objects", query).await?.with_disabled())
+    Ok(client.read::<ObjectList>("/api/v1/objects", &query).await?.with_disabled())
 }
 
 pub(crate) async fn get(mut args: Get, global: &Global) -> anyhow::Result<ExitCode> {
@@ -456,7 +451,7 @@ pub(crate) async fn diff(args: Diff, global: &Global) -> anyhow::Result<ExitCode
         }
     }
     let fails = match args.fail_on_gain {
-        true => answer.access.as_ref().context("`--fail-on-gain` needs brokers of version 0.5.0 or later")?.may_gain(),
+        true => answer.access.as_ref().context("the response does not say who gains access")?.may_gain(),
         false => !changes.is_empty(),
     };
     Ok(if fails { ExitCode::from(NO) } else { ExitCode::SUCCESS })

@@ -375,11 +375,7 @@ pub(crate) async fn path(args: Path, global: &Global) -> anyhow::Result<ExitCode
         return Ok(exit);
     }
     let candidates = &answer.candidates;
-    let name_of = |node: &str, name: &str| {
-        // Earlier broker versions name only the brokers of candidates.
-        let named = candidates.iter().find(|candidate| candidate.broker == node);
-        output::clean(if name.is_empty() { named.map_or(node, |named| &named.broker_name) } else { name })
-    };
+    let name_of = |node: &str, name: &str| output::clean(if name.is_empty() { node } else { name });
     output::line(format_args!(
         "{}: {}\napplication {}, for a client connected to {}\n",
         if allowed { "allowed" } else { "denied" },

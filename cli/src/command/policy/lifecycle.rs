@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use anyhow::{anyhow, bail, ensure};
+use anyhow::{bail, ensure};
 use selvedge_api::config::ApplyRequest;
 use selvedge_domain::dependents::Deletion;
 use selvedge_domain::spec::{Edit, Key, Kind};
@@ -110,21 +110,11 @@ pub fn with_hint(mut error: anyhow::Error) -> anyhow::Error {
 async fn stored_name(client: &Client, kind: Kind, name: String) -> anyhow::Result<String> {
     Ok(match kind {
         Kind::Segment => super::app::target::find(&object::list(client, kind).await?.objects, &name)?.name.clone(),
-        // Earlier brokers send no unique name.
-        Kind::Group => {
-            let group = crate::lookup::group(client, &name).await?;
-            if group.unique_name.is_empty() { name } else { group.unique_name.clone() }
-        }
+        Kind::Group => crate::lookup::group(client, &name).await?.unique_name.clone(),
         _ => name,
     })
 }
 
 async fn send(client: &Client, edit: Edit, change: object::Change) -> anyhow::Result<ExitCode> {
-    let sent = change.apply(client, ApplyRequest { edits: vec![edit], ..ApplyRequest::default() }).await;
-    sent.map_err(|error| match error.downcast_ref::<api::Error>() {
-        Some(api::Error::Refused { detail, .. }) if detail.contains("unknown field `edits`") => {
-            anyhow!("this broker cannot rename or disable objects: upgrade it first")
-        }
-        _ => error,
-    })
+    change.apply(client, ApplyRequest { edits: vec![edit], ..ApplyRequest::default() }).await
 }

@@ -221,7 +221,11 @@ fn state(objects: Vec<Object>) -> State {
         seq += 1;
         *ids.entry((kind.to_owned(), name.to_owned())).or_insert(Id::new(1, seq))
     };
-    let mut stored = vec![row(&rows::Cluster { policy_revision: 1, version: 2, ..Default::default() })];
+    let mut stored = vec![row(&rows::Cluster {
+        policy_revision: 1,
+        version: selvedge_domain::decide::VERSION,
+        ..Default::default()
+    })];
     for number in 0..GROUPS as u32 {
         let display_name = format!("u{number}");
         let id = Some(id("Group", &display_name));

@@ -34,20 +34,20 @@ const NAMES: [&str; 5] = ["free", "blocked", "temp", "disabled", "listed"];
 fn no_mistake_in_the_source_lifts_a_restriction() {
     let seeds = std::env::var("SELVEDGE_SYNC_SEEDS").map_or(30, |text| text.parse().unwrap());
     for seed in 0..seeds {
-        assert_eq!(admitted(seed, selvedge_domain::decide::VERSION, true), ["free"].into(), "seed {seed}");
+        assert_eq!(admitted(seed, true), ["free"].into(), "seed {seed}");
     }
 }
 
 #[test]
-fn without_the_holds_and_the_handover_of_names_each_restriction_is_lifted() {
-    let all = BTreeSet::from_iter((0..30).flat_map(|seed| admitted(seed, 4, false)));
-    assert_eq!(all, NAMES.into());
+fn without_the_holds_only_the_restrictions_on_a_name_remain() {
+    let all = BTreeSet::from_iter((0..30).flat_map(|seed| admitted(seed, false)));
+    assert_eq!(all, ["free", "blocked", "temp"].into());
 }
 
 /// The names that have had access after any write.
-fn admitted(seed: u64, version: u32, holds_vanished: bool) -> BTreeSet<&'static str> {
+fn admitted(seed: u64, holds_vanished: bool) -> BTreeSet<&'static str> {
     let mut random = StdRng::seed_from_u64(seed);
-    let mut replica = Replica::of_version(version);
+    let mut replica = Replica::new();
     let objects =
         [testing::group_objects(), vec![testing::segment("crm", "crm.test", "443")], testing::objects(POLICIES)];
     replica.done(replica.owner(), testing::apply(objects.concat()));

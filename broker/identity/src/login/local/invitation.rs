@@ -18,7 +18,7 @@ use selvedge_domain::command::AcceptInvitation;
 use selvedge_domain::limits::FRESH_LOGIN_MS;
 use selvedge_domain::rows::{AdminRole, Login, User};
 use selvedge_domain::state::IndexKey;
-use selvedge_domain::{Asker, Body, Feature};
+use selvedge_domain::{Asker, Body};
 use selvedge_proto::places::prefix;
 use serde::{Deserialize, Serialize};
 
@@ -110,12 +110,7 @@ pub(super) async fn accept(
     let again = |problem: &str| form(&context, &user, &choosing, problem);
     if !entered.passkey.is_empty() {
         match Answer::parse(&entered.passkey).and_then(|answer| answer.created(entered.expected(&context))) {
-            Ok(mut passkey) => {
-                if !context.cluster.state().supports(Feature::OwnPasskeys) {
-                    passkey.credential_id.clear();
-                }
-                accept.passkey = Some(passkey);
-            }
+            Ok(passkey) => accept.passkey = Some(passkey),
             Err(error) => return again(&format!("Passkey registration failed: {error}.")),
         }
     } else if !context.cluster.state().is_local_user(&user) {

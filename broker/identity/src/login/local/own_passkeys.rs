@@ -9,10 +9,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use selvedge_broker_context::Problem;
 use selvedge_broker_context::bearer::sha256;
+use selvedge_domain::Id;
 use selvedge_domain::command::PasskeyChange;
 use selvedge_domain::limits::PASSKEYS_MAX;
 use selvedge_domain::rows::Passkey;
-use selvedge_domain::{Feature, Id};
 use serde::{Deserialize, Serialize};
 
 use super::local_user;
@@ -36,8 +36,6 @@ pub(in crate::login) struct Passkeys {
     /// Names and public keys.
     keys: Vec<(String, String)>,
     has_password: bool,
-    is_supported: bool,
-    can_change_password: bool,
     is_fresh: bool,
     is_full: bool,
     can_remove: bool,
@@ -54,13 +52,10 @@ impl Passkeys {
         let Ok((user, account)) = own.state.local_user(local_user(&own.user)) else { return Ok(None) };
         let state = to_text(context, &Registration(own.login.id()))?;
         let keys = &account.passkeys;
-        let is_supported = own.state.supports(Feature::OwnPasskeys);
         let is_fresh = own.login.is_fresh_and_local(context.cluster.now_ms());
         Ok(Some(Self {
             keys: keys.iter().map(|key| (key.label().to_owned(), hex::encode(&key.public_key))).collect(),
             has_password: account.has_password,
-            is_supported,
-            can_change_password: account.has_password && own.state.supports(Feature::OwnPasswords),
             is_fresh,
             is_full: keys.len() >= PASSKEYS_MAX,
             can_remove: is_fresh && (account.has_password || keys.len() > 1),

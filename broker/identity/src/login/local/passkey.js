@@ -26,18 +26,7 @@
       },
     });
     const response = /** @type {AuthenticatorAttestationResponse} */ (/** @type {PublicKeyCredential} */ (credential).response);
-    const result = { client_data: encoded(response.clientDataJSON), attestation_object: encoded(response.attestationObject) };
-    try {
-      // During an upgrade, the form may reach an earlier broker, which reads only these.
-      return {
-        ...result,
-        authenticator_data: encoded(response.getAuthenticatorData()),
-        public_key: encoded(response.getPublicKey()),
-        algorithm: response.getPublicKeyAlgorithm() | 0,
-      };
-    } catch {
-      return result;
-    }
+    return { client_data: encoded(response.clientDataJSON), attestation_object: encoded(response.attestationObject) };
   }
 
   async function get() {

@@ -41,10 +41,6 @@ pub(super) struct Answer {
     authenticator_data: Vec<u8>,
     #[serde(deserialize_with = "base64")]
     attestation_object: Vec<u8>,
-    /// The script of earlier brokers sends this and the algorithm instead of the attestation object.
-    #[serde(deserialize_with = "base64")]
-    public_key: Vec<u8>,
-    algorithm: i32,
     #[serde(deserialize_with = "base64")]
     signature: Vec<u8>,
     #[serde(deserialize_with = "base64")]
@@ -75,13 +71,8 @@ impl Answer {
 
     /// The passkey that was just made.
     pub fn created(mut self, expected: Expected<'_>) -> Result<Passkey, Error> {
-        let passkey = if self.attestation_object.is_empty() {
-            key_of(self.algorithm, &self.public_key)?;
-            Passkey { public_key: self.public_key.clone(), algorithm: self.algorithm, ..Passkey::default() }
-        } else {
-            self.authenticator_data = attestation::authenticator_data(&self.attestation_object)?;
-            attestation::credential(&self.authenticator_data)?
-        };
+        self.authenticator_data = attestation::authenticator_data(&self.attestation_object)?;
+        let passkey = attestation::credential(&self.authenticator_data)?;
         Ok(Passkey { counter: self.check("webauthn.create", expected)?, ..passkey })
     }
 

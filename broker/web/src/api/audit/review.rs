@@ -179,7 +179,7 @@ pub(crate) async fn recorded(ask: &Ask, subject: String, review: &mut Review) ->
         let gap = |gap_ms| format!("Broker {broker} lost some records from before {}.", time(gap_ms));
         review.caveats.extend(view.gap_ms.map(gap));
         review.records_since_ms.extend(view.current.then_some((broker, view.since_ms)));
-        review.caveats.extend(view.ambiguous_names.iter().flatten().map(|name| {
+        review.caveats.extend(view.ambiguous_names.iter().map(|name| {
             format!("Several applications have had the name {name}. Sessions counted before version 0.5.0 may be credited to the wrong one.")
         }));
         all.changes.extend(view.changes);

@@ -62,10 +62,8 @@ pub(crate) struct TotalsView {
     pub marks: Vec<Mark>,
     /// Last sessions: of an application by principal, or of a principal by application.
     pub uses: BTreeMap<String, LastUse>,
-    /// Names in `uses`, or of the subject, under which sessions may be credited to the wrong application. Absent if the
-    /// broker keeps its totals only by name.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ambiguous_names: Option<BTreeSet<String>>,
+    /// Names in `uses`, or of the subject, under which sessions may be credited to the wrong application.
+    pub ambiguous_names: BTreeSet<String>,
     /// What happened to a user.
     pub changes: Vec<StatusChange>,
     /// The last sign-in or session, by principal.
@@ -124,7 +122,7 @@ fn read(
             Some(id) => store.uses_of_application(id, &names)?,
             None => of_principal(&names, subject, store.uses(subject)?),
         };
-        (view.uses, view.ambiguous_names) = (uses.last, Some(uses.ambiguous));
+        (view.uses, view.ambiguous_names) = (uses.last, uses.ambiguous);
         view.uses.extend(open.into_iter().map(|key| (key, LastUse { at_ms: now_ms, end: "open".to_owned() })));
         return Ok(view);
     };
@@ -141,7 +139,7 @@ fn read(
     Ok(view)
 }
 
-/// Requests name an application, because brokers of earlier releases know no other subject.
+/// The application that a subject such as `Segment/wiki` names.
 fn segment_of(state: &selvedge_domain::State, subject: &str) -> Option<Id> {
     Some(state.find::<Segment>(IndexKey::name(subject.strip_prefix("Segment/")?))?.id())
 }
@@ -170,25 +168,14 @@ fn in_use(context: &Context, subject: &str) -> BTreeSet<String> {
     others.collect()
 }
 
-/// Asks every broker. Those that are behind, or whose build has no totals, count as missing too.
+/// Asks every broker. Those that are behind count as missing too.
 pub(crate) async fn collect(
     ask: &Ask,
     request: &TotalsRequest,
     timeout: Duration,
 ) -> Result<Answers<TotalsView>, Refused> {
-    let Answers { mut given, .. } = ask.send::<TotalsView>("POST", "/api/v1/totals", request, timeout).await?;
+    let Answers { given, .. } = ask.send::<TotalsView>("POST", "/api/v1/totals", request, timeout).await?;
     let state = ask.context.cluster.state();
-    if request.span.is_none() && !request.last_activity && request.traffic_from_ms.is_none() {
-        let names = LazyCell::new(|| Names::new(&state));
-        for (_, view) in given.iter_mut().filter(|(_, view)| view.ambiguous_names.is_none()) {
-            let last = std::mem::take(&mut view.uses);
-            let uses = match segment_of(&state, &request.subject) {
-                Some(id) => names.correct_application(id, last),
-                None => of_principal(&names, &request.subject, last),
-            };
-            (view.uses, view.ambiguous_names) = (uses.last, Some(uses.ambiguous));
-        }
-    }
     let is_missing = |name: &String| !given.iter().any(|(from, view)| from == name && view.current);
     let missing = state.rows::<Broker>().filter(|row| !row.removed).map(|row| row.name).filter(is_missing).collect();
     Ok(Answers { given, missing })

@@ -43,7 +43,7 @@ pub(crate) async fn list(State(context): State<Arc<Context>>, Seen(state): Seen)
     Json(ServerKeyList { server_keys: state.rows::<ServerKey>().map(view).collect(), broker_ca })
 }
 
-/// Creates a key. The first of its kind signs at once, and a second one after a switch. Requires cluster version 5.
+/// Creates a key. The first of its kind signs at once, and a second one after a switch.
 #[utoipa::path(post, operation_id = "add_server_key", path = "/api/v1/server-keys", tag = "cluster",
     request_body = NewServerKey,
     responses((status = 200, body = ChangedInfo), (status = 409, body = Problem), (status = 422, body = Problem)))]

@@ -12,7 +12,6 @@ use selvedge_broker_context::auth::Caller;
 use selvedge_broker_context::change::Wanted;
 use selvedge_broker_context::input::Input;
 use selvedge_broker_jobs::health::placement;
-use selvedge_domain::Feature;
 use selvedge_domain::command::{Body, SetAutopilot};
 use selvedge_domain::placement::Tolerance;
 use selvedge_domain::rows::BrokerRole;
@@ -35,9 +34,6 @@ pub(crate) async fn demote(
     let state = context.newest().await?;
     let row = state.broker(number).filter(|row| !row.removed);
     let row = row.ok_or_else(|| Problem::not_found(format!("broker `{number}` not found")))?;
-    if !state.supports(Feature::Demotion) {
-        return Err(Problem::conflict("this requires cluster version 5: run `selvedge cluster finalise` first"));
-    }
     let mut others = placement::members(&state, &context.cluster.status());
     others.retain(|member| member.node != number);
     let rest = Tolerance::of(&others);

@@ -39,15 +39,15 @@ macro_rules! routes {
 routes! {
     /// Deletes a revoked connector. Its certificates stay invalid.
     delete_connector(path = "/api/v1/connectors/delete", Delete { connector }, Connector);
-    /// Deletes a revoked gateway. Its certificates stay invalid. Requires cluster version 3.
+    /// Deletes a revoked gateway. Its certificates stay invalid.
     delete_gateway(path = "/api/v1/gateways/delete", DeleteGateway { gateway }, Gateway);
-    /// Deletes a revoked agent. Its certificates stay invalid. Requires cluster version 3.
+    /// Deletes a revoked agent. Its certificates stay invalid.
     delete_agent(path = "/api/v1/agents/delete", DeleteAgent { agent }, Agent);
-    /// Deletes a revoked portal. Its certificates stay invalid. Requires cluster version 3.
+    /// Deletes a revoked portal. Its certificates stay invalid.
     delete_portal(path = "/api/v1/portals/delete", DeletePortal { portal }, Portal);
-    /// Deletes a revoked workload, which frees its name. Its certificates stay invalid. Requires cluster version 3.
+    /// Deletes a revoked workload, which frees its name. Its certificates stay invalid.
     delete_workload(path = "/api/v1/workloads/delete", DeleteWorkload { workload }, Workload);
-    /// Deletes a revoked device. Its certificates stay invalid. Requires cluster version 4.
+    /// Deletes a revoked device. Its certificates stay invalid.
     delete_device(path = "/api/v1/devices/delete", DeleteDevice { device }, Device);
 }
 

@@ -15,7 +15,7 @@ use selvedge_broker_context::input::{Input, Params};
 use selvedge_broker_context::read::Seen;
 use selvedge_domain::command::Subject;
 use selvedge_domain::rows::{Device, User};
-use selvedge_domain::{Body, Feature, State as Applied};
+use selvedge_domain::{Body, State as Applied};
 use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};
 
@@ -103,9 +103,6 @@ pub(crate) async fn approve(
 
 /// Slow: may scan all devices.
 fn list(context: &Context, state: &Applied, which: &WhichDevices) -> Result<DeviceList, Problem> {
-    if which.unseen_days.is_some() && !state.supports(Feature::Sightings) {
-        return Err(Problem::conflict("devices are not recorded as seen until you run `selvedge cluster finalise`"));
-    }
     let id = which.id.as_deref().map(id_of).transpose()?;
     let after = which.after.as_deref().map(id_of).transpose()?;
     let candidates: Box<dyn Iterator<Item = Device>> = match (&which.user, id) {

@@ -55,13 +55,11 @@ pub(crate) async fn create_token(
         return Err(Problem::invalid(format!("`life_s` must be between 1 and {LIFE_S_MAX}")));
     }
     let role = AdminRole::from(new.role);
-    // Under rules version 1, tokens do not expire.
-    let expires = context.cluster.state().version() >= 2;
     let body = Body::CreateToken(CreateToken {
         name: new.name.clone(),
         role: role as i32,
         secret_sha256: sha256(&token).to_vec(),
-        life_ms: if expires { new.life_s * 1_000 } else { 0 },
+        life_ms: new.life_s * 1_000,
         sources: new.sources,
     });
     let changed = context.change(&caller, &wanted, "token.create", &new.name, body).await.map_err(|mut problem| {

@@ -20,7 +20,7 @@ use selvedge_domain::command::{
 };
 use selvedge_domain::rows::{Account, Directory, MailStatus, User};
 use selvedge_domain::state::{IndexKey, Table};
-use selvedge_domain::{Feature, Id, Rejected, RejectedCode, State as Applied};
+use selvedge_domain::{Id, Rejected, RejectedCode, State as Applied};
 use unicode_normalization::UnicodeNormalization as _;
 
 use super::access::shown_before;
@@ -281,9 +281,9 @@ pub(crate) fn local_user_id(state: &Applied, name: &str) -> Result<Id, Problem> 
     local.map_or_else(|| user_id(state, name), |user| Ok(user.id()))
 }
 
-/// The user of this name, if the cluster's version lets existing users be invited.
+/// The user of this name, preferring a local one.
 pub(crate) fn existing(state: &Applied, name: &str) -> Option<User> {
-    state.by_id::<User>(local_user_id(state, name).ok()?).filter(|_| state.supports(Feature::ExistingUserInvitations))
+    state.by_id::<User>(local_user_id(state, name).ok()?)
 }
 
 /// A note about new local users, if the administrator may have meant the users of a synchronised directory.

@@ -11,11 +11,11 @@ use selvedge_broker_context::auth::Caller;
 use selvedge_broker_context::input::Input;
 use selvedge_broker_core::secrets::Secrets;
 use selvedge_broker_identity::login::client_secret;
+use selvedge_domain::State;
 use selvedge_domain::command::SealedField;
 use selvedge_domain::rows::{Directory, SecretScope};
 use selvedge_domain::spec::{self, SecretText};
 use selvedge_domain::state::{IndexKey, Table};
-use selvedge_domain::{Feature, State};
 
 use crate::Context;
 use crate::api::policy::sealing::Owner;
@@ -47,9 +47,7 @@ pub(crate) async fn test(
     let outcome = if tested.is_ok() { "done" } else { "failed" };
     context.record_direct(&caller, "directory.test", &format!("Directory/{}", row.name), outcome).await;
     let broker = state.broker(context.cluster.node()).map(|broker| broker.name).unwrap_or_default();
-    let has_logout = state.supports(Feature::BackChannelLogout)
-        && !settings.is_saml()
-        && context.identity.providers.offers_logout(settings);
+    let has_logout = !settings.is_saml() && context.identity.providers.offers_logout(settings);
     let logout_uri =
         has_logout.then(|| format!("{}{}", context.public_url, selvedge_broker_identity::login::LOGOUT_PATH));
     let error = tested.err().map(|error| error.to_string());

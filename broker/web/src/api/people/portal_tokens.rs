@@ -73,8 +73,7 @@ pub(crate) async fn list(
     Ok(Json(task.await.map_err(|error| Problem::internal(&error))?))
 }
 
-/// Creates a token with which a workload uses one web application, if a policy permits that. Requires cluster version
-/// 3.
+/// Creates a token with which a workload uses one web application, if a policy permits that.
 #[utoipa::path(post, operation_id = "create_portal_token", path = "/api/v1/portal-tokens", tag = "identity",
     request_body = NewPortalToken,
     responses((status = 201, body = PortalTokenMade), (status = 404, body = Problem), (status = 409, body = Problem),

@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 
 use selvedge_domain::command::Apply;
 use selvedge_domain::end_date::has_passed;
-use selvedge_domain::rows::{AdminRole, Group, Reference};
+use selvedge_domain::rows::{AdminRole, Group, Reference, Revision};
 use selvedge_domain::spec::{self, Object};
 use selvedge_domain::words::some_of;
-use selvedge_domain::{Feature, State, policy};
+use selvedge_domain::{State, policy};
+
+/// Stored revisions of earlier cluster versions lack the members of invited groups.
+const FIRST_VERSION_WITH_LISTS: u32 = 5;
 
 pub(crate) fn warnings(before: &State, after: &State, applied: &Apply) -> Vec<String> {
-    if !after.supports(Feature::OneGroupKind) {
-        return Vec::new();
-    }
     let mut warnings = Vec::from_iter(applied.restores.and_then(|revision| left_alone(before, revision)));
     for put in &applied.puts {
         if let Some(Object::Group(written)) = &put.object
@@ -26,7 +26,12 @@ pub(crate) fn warnings(before: &State, after: &State, applied: &Apply) -> Vec<St
 
 /// The groups whose members are unknown at a revision, because it precedes their migration.
 fn left_alone(state: &State, revision: u64) -> Option<String> {
-    let then = state.at_revision(revision).filter(|then| !then.supports(Feature::OneGroupKind))?;
+    let precedes_lists =
+        |row: Revision| row.number > revision && (1..FIRST_VERSION_WITH_LISTS).contains(&row.version_before);
+    if !state.rows::<Revision>().any(precedes_lists) {
+        return None;
+    }
+    let then = state.at_revision(revision)?;
     let is_unknown = |group: &Group| then.group_without_users(group.id()).is_some_and(|old| old.is_local);
     let names = Vec::from_iter(state.listed_groups().filter(is_unknown).map(|it| format!("`{}`", it.display_name)));
     (!names.is_empty()).then(|| {
@@ -62,9 +67,12 @@ fn not_admitted(state: &State, written: &spec::Group, group: &Group, is_rollback
 
 #[cfg(test)]
 mod tests {
-    use selvedge_domain::command::{AddUser, ChangeUser, Invite, RaiseMinVersion, SetEndDate, UserChange};
-    use selvedge_domain::testing::{Replica, objects};
+    use prost::Message as _;
+    use selvedge_domain::command::{AddUser, ChangeUser, Invite, SetEndDate, UserChange};
+    use selvedge_domain::state::Row as _;
+    use selvedge_domain::testing::{Replica, apply, objects};
     use selvedge_domain::{Body, Id};
+    use selvedge_types::RowChange;
 
     use super::*;
 
@@ -99,11 +107,18 @@ mod tests {
 
     #[test]
     fn a_rollback_to_before_the_migration_names_the_groups_that_it_leaves_alone() {
-        let mut replica = Replica::of_version(4);
+        let mut replica = Replica::new();
         invite(&mut replica, "ann", &["ops"]);
-        let restores = Some(policy::revision(&replica.state));
-        replica.done(replica.owner(), Body::RaiseMinVersion(RaiseMinVersion { version: 5 }));
-        let said = warned(&mut replica, Apply { restores, ..Apply::default() });
-        assert!(said.starts_with("the rollback leaves `ops` alone"), "{said}");
+        let earlier = policy::revision(&replica.state);
+        replica.done(replica.owner(), apply(objects("{kind: Zone, name: a.test}")));
+        let number = policy::revision(&replica.state);
+        let said = |version_before| {
+            let revision = Revision { number, version_before, ..Revision::default() };
+            let value = Some(revision.encode_to_vec().into());
+            let stored = RowChange { table: Revision::TABLE as u8, key: revision.key(), value };
+            left_alone(&State::load(replica.state.meta(), replica.state.all_rows().chain([stored])).unwrap(), earlier)
+        };
+        assert!(said(4).unwrap().starts_with("the rollback leaves `ops` alone"));
+        assert_eq!([said(0), said(5)], [None, None]);
     }
 }

@@ -8,7 +8,7 @@ use selvedge_domain::rows::{self, PolicyMode};
 use selvedge_domain::scope::Scope;
 use selvedge_domain::spec::{self, Kind, Object};
 use selvedge_domain::state::{IndexKey, Table};
-use selvedge_domain::{Envelope, Event, Feature, State, policy};
+use selvedge_domain::{Envelope, Event, State, policy};
 
 use crate::api::audit::{channels, receivers};
 use crate::api::people::directories;
@@ -77,10 +77,6 @@ pub(crate) fn kind_of_table(number: u32) -> Option<Kind> {
     }
 }
 
-fn delegations_shown(state: &State) -> Scope {
-    if state.supports(Feature::LeadOwnership) { Scope::all(state) } else { Scope { delegations: Vec::new() } }
-}
-
 fn segment(state: &State, delegated: &Scope, row: &rows::Segment) -> Object {
     Object::Segment(spec::Segment { delegated_to: delegated.group_name_of(state, row), ..row.spec(state) })
 }
@@ -95,7 +91,7 @@ fn policy(state: &State, row: rows::Policy) -> Object {
         deny: row.deny.as_deref().map(now),
         tests: row.tests.clone(),
         expires: selvedge_domain::end_date::text(row.expires_ms),
-        delegated_to: state.delegated_to(row.scope.filter(|_| state.supports(Feature::LeadOwnership))),
+        delegated_to: state.delegated_to(row.scope),
         name: row.name,
         simulate,
     })
@@ -103,7 +99,7 @@ fn policy(state: &State, row: rows::Policy) -> Object {
 
 /// Removes the objects with `delegated_to` that would undo a lead's change, and returns their keys.
 pub(crate) fn drop_replaced_by_leads(state: &State, objects: &mut Vec<Object>) -> Vec<spec::Key> {
-    let delegated = delegations_shown(state);
+    let delegated = Scope::all(state);
     let replaced =
         LazyCell::new(|| (state.replaced_by_leads::<rows::Segment>(), state.replaced_by_leads::<rows::Policy>()));
     let is_leads = |object: &mut Object| object.delegated_to_mut().is_some_and(|group| !group.is_empty());
@@ -157,7 +153,7 @@ pub(crate) fn of_kind(state: &State, kind: Option<Kind>) -> Vec<Object> {
         |row: rows::SegmentGroup| Object::SegmentGroup(spec::SegmentGroup { name: row.name, ..Default::default() });
     objects.extend(state.rows::<rows::SegmentGroup>().map(group));
     let segments = state.rows::<rows::Segment>().filter(|row| !row.is_withdrawn());
-    let delegated = delegations_shown(state);
+    let delegated = Scope::all(state);
     objects.extend(segments.map(|row| segment(state, &delegated, &row)));
     // Finding the names in policies takes a while.
     let policies = state.rows::<rows::Policy>().take_while(|_| kind.is_none_or(|kind| kind == Kind::Policy));
@@ -170,22 +166,6 @@ pub(crate) fn of_kind(state: &State, kind: Option<Kind>) -> Vec<Object> {
     // So does finding the names of members.
     let has_groups = kind.is_none_or(|kind| kind == Kind::Group);
     objects.extend(state.listed_groups().take_while(|_| has_groups).map(|row| Object::Group(state.group_spec(&row))));
-    // Up to cluster version 4, and only when asked for by kind: pruning and rollbacks must leave these alone.
-    if let Some(local) = state.local_directory().filter(|_| kind == Some(Kind::Group)) {
-        let is_unlisted = |row: &rows::Group| row.is_local && !state.has_list(row);
-        objects.extend(state.rows_of::<rows::Group>(local.id(), 0).filter(is_unlisted).map(|row| {
-            let name = |user: rows::User| match state.user_named(&user.user_name) {
-                Ok(_) => user.user_name,
-                Err(_) => format!("{}/{}", local.name, user.user_name),
-            };
-            Object::Group(spec::Group {
-                name: state.unique_name(&row),
-                expires: state.member_end_dates(&row),
-                users: state.members_of(&row).into_iter().map(name).collect(),
-                ..Default::default()
-            })
-        }));
-    }
     objects.extend(state.rows::<rows::Delegation>().map(|row| Object::Delegation(row.spec(state))));
     let site = |row: rows::Site| Object::Site(spec::Site { name: row.name, resolvers: row.resolvers });
     objects.extend(state.rows::<rows::Site>().map(site));

@@ -75,7 +75,7 @@ pub(crate) fn check_keys(state: &State, objects: &mut [Object]) -> Result<(), Pr
         };
         is_entered && state.newest_key(scope as i32).is_none()
     };
-    if state.has_secrets() && objects.iter_mut().any(lacks_key) {
+    if objects.iter_mut().any(lacks_key) {
         return Err(Problem::unavailable(
             "no_key",
             "the cluster has no encryption key for secrets yet: try again in a few seconds",

@@ -142,10 +142,9 @@ fn taken(state: &State, index: &SegmentIndex, segment: &Segment, is_applied: &dy
         let closed = closed
             .map(|port| format!(", and ports that only the broader one has, such as {port}, are closed"))
             .unwrap_or_default();
-        let which = if state.version() < policy::CAUTIOUS_SINCE { "policies for" } else { "allow rules for" };
         Some(format!(
-            "application `{}` takes `{written}` from the broader application `{}`: {which} the broader one no longer \
-             apply there{closed} (to keep them, set `inclusive: true` on both applications)",
+            "application `{}` takes `{written}` from the broader application `{}`: allow rules for the broader one no \
+             longer apply there{closed} (to keep them, set `inclusive: true` on both applications)",
             segment.name, broader.name
         ))
     })

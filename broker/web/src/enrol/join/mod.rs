@@ -26,7 +26,7 @@ use selvedge_broker_core::issuer::Csr;
 use selvedge_broker_edge::standing;
 use selvedge_domain::command::{Join, Leave};
 use selvedge_domain::rows::{EnrolKind, Ephemeral, JoinRule};
-use selvedge_domain::{Asker, Body, Feature};
+use selvedge_domain::{Asker, Body};
 use selvedge_proto::join::{JOIN_PATH, JoinRequest, LEAVE, LEAVE_PATH, PUBLISH_PATH};
 use selvedge_proto::renewal::Renewal;
 use serde::Serialize;
@@ -81,7 +81,7 @@ async fn certify(context: &Context, request: &JoinRequest, source: SocketAddr) -
     let known = known.filter(|identity| identity.proof.claims == proof.claims).map(|identity| identity.id());
     issuing::check_ca_not_expired(context)?;
     let authority = context.anchors.signing_serial();
-    let knows = selvedge_proto::tls::known_authority(&csr).filter(|_| before.supports(Feature::CertificateHistory));
+    let knows = selvedge_proto::tls::known_authority(&csr);
     let body = Body::Join(Join { rule: rule.id(), proof, key_sha256, name: request.name.clone(), authority, knows });
     let result = context.propose_checked(Asker::BROKER, body, None).await;
     let id = result.as_ref().ok().and_then(|done| done.ids.last().copied());

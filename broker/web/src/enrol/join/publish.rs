@@ -12,7 +12,7 @@ use selvedge_broker_context::issuing::elsewhere;
 use selvedge_broker_context::limit::{Who, take};
 use selvedge_broker_context::route::Source;
 use selvedge_domain::command::{Publish, Service};
-use selvedge_domain::{Asker, Body, Feature, policy};
+use selvedge_domain::{Asker, Body, policy};
 use selvedge_proto::join::{self, PublishRequest, Published};
 
 use super::admit::{Admitted, admit};
@@ -42,7 +42,7 @@ async fn replace(context: &Context, request: PublishRequest, source: SocketAddr)
         let mut publication = state.publication(&own, &publish.services)?;
         if !publication.is_in_force() && decider.indexes(&state).policies.has_tests() {
             let breaking = policy::keep_tests(&state, &own, &mut publish, cluster.node(), cluster.now_ms());
-            publish.expect_revision = state.supports(Feature::PublishedPolicyTests).then(|| policy::revision(&state));
+            publish.expect_revision = Some(policy::revision(&state));
             publication = state.publication(&own, &publish.services)?;
             publication.refused.extend(breaking);
         }

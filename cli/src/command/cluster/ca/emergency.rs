@@ -46,7 +46,7 @@ pub struct Args {
     #[arg(long, value_name = "KEY", requires = "emergency")]
     keep: Vec<String>,
     /// Only list what the emergency rotation would affect
-    #[arg(long, requires = "emergency", conflicts_with = "finalise")]
+    #[arg(long, requires = "emergency")]
     dry_run: bool,
 }
 
@@ -63,9 +63,6 @@ pub(crate) async fn run(args: super::rotate::Args, global: &Global) -> anyhow::R
     let theft = Theft { since_ms, stolen: (no_stolen_broker || !stolen.is_empty()).then_some(stolen), keep };
     let config = args.target.of.load(global)?.config;
     let stored = Contexts::load()?;
-    if args.target.finalise {
-        local::finalise(&config.data_dir).await?;
-    }
     // Also finds mistakes before a new root key is written or a broker is removed.
     let report = local::preview_emergency(&config.data_dir, theft.clone()).await?;
     let history = args.target.open_local(global)?.history().await?;

@@ -89,11 +89,10 @@ pub(crate) async fn run(args: Args, global: &Global) -> anyhow::Result<ExitCode>
 
 /// Machines that have dropped the restored CA cannot connect, and so cannot show that they are ready for another.
 async fn after_restore(mut args: Args, global: &Global) -> anyhow::Result<ExitCode> {
-    let mut ca = args.target.open(global)?;
-    ca.finalise().await?;
+    let ca = args.target.open(global)?;
     let started = Instant::now();
     while let Err(error) = ca.history().await {
-        // An issuer publishes the CA just after finalising.
+        // If the backup has no CA history, an issuer publishes one just after the restore.
         if is_denied(&error) || started.elapsed() >= OUTAGE_MAX {
             return Err(error);
         }

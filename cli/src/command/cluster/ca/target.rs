@@ -27,10 +27,6 @@ pub struct Target {
     #[arg(long)]
     pub local: bool,
     #[cfg(feature = "broker")]
-    /// On a broker: first finalise the upgrade to cluster version 4; older releases then no longer start
-    #[arg(long)]
-    pub finalise: bool,
-    #[cfg(feature = "broker")]
     #[command(flatten)]
     pub of: OfBroker,
 }
@@ -40,8 +36,6 @@ impl Target {
         #[cfg(feature = "broker")]
         if self.local {
             return self.open_local(global);
-        } else if self.finalise {
-            bail!("`--finalise` requires `--local`; from another machine, run `selvedge cluster finalise`");
         } else if self.of.config != std::path::Path::new(BROKER_CONFIG)
             && std::env::var_os("SELVEDGE_BROKER_CONFIG").is_none()
         {
@@ -54,7 +48,7 @@ impl Target {
 
     #[cfg(feature = "broker")]
     pub fn open_local(&self, global: &Global) -> anyhow::Result<Ca> {
-        Ok(Ca::Local { data_dir: self.of.load(global)?.config.data_dir.clone(), finalise: self.finalise })
+        Ok(Ca::Local { data_dir: self.of.load(global)?.config.data_dir.clone() })
     }
 }
 
@@ -67,37 +61,14 @@ pub enum Ca {
     #[cfg(feature = "broker")]
     Local {
         data_dir: std::path::PathBuf,
-        finalise: bool,
     },
 }
 
 impl Ca {
-    /// Finalises the upgrade to the first cluster version that can rotate its CA, if the cluster is below it.
-    #[cfg(feature = "broker")]
-    pub async fn finalise(&mut self) -> anyhow::Result<()> {
-        const VERSION: u32 = 4;
-        match self {
-            Self::Api { client, .. } => {
-                let view: selvedge_api::cluster::ClusterView = client.read("/api/v1/cluster", &[]).await?;
-                if view.version < VERSION {
-                    let (path, body) = ("/api/v1/cluster/version", selvedge_api::cluster::Version { version: VERSION });
-                    let _: serde_json::Value =
-                        client.change(reqwest::Method::PUT, path, &body, crate::api::Wait::Committed).await?;
-                    warn(format_args!("finalised the upgrade to cluster version {VERSION}, which a rotation needs"));
-                }
-            }
-            Self::Local { finalise, .. } => *finalise = true,
-        }
-        Ok(())
-    }
-
     pub async fn ask<T: DeserializeOwned>(&self, request: CaRequest) -> anyhow::Result<T> {
         match self {
             Self::Api { client, pin } => {
-                let answer = match send(client, request).await {
-                    Err(error) if error.is_not_found() => bail!("{error}: check that all brokers are upgraded"),
-                    answer => answer?,
-                };
+                let answer = send(client, request).await?;
                 if let Ok(status) = CaStatus::deserialize(&answer)
                     && let Err(error) = update_contexts(*pin, &status)
                 {
@@ -106,22 +77,14 @@ impl Ca {
                 serde_json::from_value(answer).context("cannot read the broker's response")
             }
             #[cfg(feature = "broker")]
-            Self::Local { data_dir, finalise } => {
-                if *finalise {
-                    local::finalise(data_dir).await?;
-                }
-                Ok(local::ca(data_dir, request).await?)
-            }
+            Self::Local { data_dir } => Ok(local::ca(data_dir, request).await?),
         }
     }
 
     /// Fetches the signed history of the cluster's CAs.
     pub async fn history(&self) -> anyhow::Result<Authorities> {
         let export: CaExport = self.ask(CaRequest::Export).await?;
-        let history = export.history.context(
-            "this requires cluster version 4: upgrade all brokers, then run `selvedge cluster finalise`, or on a \
-             broker add `--local --finalise`",
-        )?;
+        let history = export.history.context("the broker sent no CA history: upgrade the brokers")?;
         serde_json::from_value(history).context("the broker sent an invalid CA history")
     }
 }

@@ -87,8 +87,6 @@ pub(crate) async fn warn_about_new_key(client: &Client) {
                 ));
             }
         }
-        // Older brokers have no phones.
-        Err(error) if error.is_not_found() => {}
         Err(error) => crate::command::warn(format_args!("warning: cannot check whether phones are affected: {error}")),
     }
 }

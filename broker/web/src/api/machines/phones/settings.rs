@@ -27,7 +27,7 @@ use selvedge_types::phone::PORT;
 use super::{find_access, not_found, several_groups, status, url};
 use crate::Context;
 
-/// Turns on phone access through a portal group, or replaces its settings. Requires cluster version 4.
+/// Turns on phone access through a portal group, or replaces its settings.
 #[utoipa::path(post, operation_id = "enable_phones", path = "/api/v1/phones/enable", tag = "identity",
     request_body = EnablePhones,
     responses((status = 200, body = PhonesEnabled), (status = 404, body = Problem), (status = 409, body = Problem),
@@ -39,9 +39,6 @@ pub(crate) async fn enable(
     Input(request): Input<EnablePhones>,
 ) -> Result<Response, Problem> {
     let state = context.newest().await?;
-    if state.version() < 4 {
-        return Err(Problem::conflict("phone access requires cluster version 4: run `selvedge cluster finalise`"));
-    }
     let built_in = context.built_in_portal.lock().clone();
     let group = choose_group(&state, request.portal_group.as_deref(), built_in.as_ref())?;
     let built_in = built_in.filter(|portal| portal.group.eq_ignore_ascii_case(&group.spec.name));

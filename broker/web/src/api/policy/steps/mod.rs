@@ -11,4 +11,4 @@ mod verdict;
 pub(crate) use caller::CallerSteps;
 pub use last_connection::{FAILURE_COUNTS_MS, LastConnection, is_server_failure};
 pub use path::PathSteps;
-pub use verdict::of_verdict;
+pub(crate) use verdict::of_verdict;

@@ -5,7 +5,7 @@ use selvedge_domain::policy::{Explanation, PolicyOutcome, PolicyTrace, Reason};
 use selvedge_domain::segment::Fate;
 
 /// Returns the identity, the application and, if one matches, the policies.
-pub fn of_verdict(why: &Explanation) -> Vec<AccessStep> {
+pub(crate) fn of_verdict(why: &Explanation) -> Vec<AccessStep> {
     let identity = match why.reason {
         Reason::PrincipalUnknown
         | Reason::PrincipalInactive
