@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::future::OptionFuture;
+use futures::future::{FutureExt as _, OptionFuture};
 use futures::stream::{BoxStream, StreamExt as _};
 use selvedge_broker_audit::clipped;
 use selvedge_broker_core::overload::Level;
@@ -14,14 +14,13 @@ use selvedge_proto::control::from_end::Message as In;
 use selvedge_proto::control::{
     self as wire, FromBroker, FromEnd, Hello, LeaseLeft, Ping, Pong, Renewed, UpdateStatus, Upgrade, control_server,
 };
-use selvedge_proto::feature::{
-    AUTHORITIES, CREDENTIALS, DIALLED_ADDRESS, EXIT, INSTANCES, KEEPS_DIRECT, OFFLINE, PHONES, RESTS, RESUME,
-    RULES_IN_PARTS, STAYS_ATTACHED, WEB_APPLICATIONS_3,
-};
+use selvedge_proto::feature;
 use selvedge_proto::frame::SessionCode;
 use selvedge_proto::identity::Kind;
 use selvedge_proto::relay::{Machine, MachineBuild};
 use selvedge_proto::tls::known_authority;
+use selvedge_types::supported::{self, TooOld};
+use tokio::sync::oneshot;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::destinations::Destinations;
@@ -46,6 +45,8 @@ const LINGER: Duration = Duration::from_millis(500);
 /// Minimum interval between two certificates of one end. Each is a row in the log's state for weeks, and the old one stays
 /// valid: an end that renewed all the time would fill every broker's memory.
 pub(crate) const RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(600);
+/// Minimum interval between two log lines about a machine that is too old. It retries every few seconds.
+pub(crate) const TOO_OLD_LOG_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Maximum length of the build that a machine reports; the rest is dropped.
 const BUILD_CHARS_MAX: usize = 64;
 /// The same for its way and its trouble.
@@ -76,8 +77,13 @@ impl control_server::Control for ControlService {
         attached.asked.cancel();
         let speaks_for_many = matches!(attached.peer.id.kind(), Kind::Gateway | Kind::Web);
         let (out, sent) = Outbox::channel(if speaks_for_many { GATEWAY_QUEUE_MAX } else { CONTROL_QUEUE_MAX });
-        selvedge_proto::spawn(serve(self.0.clone(), attached, subject, request.into_inner(), out));
-        Ok(Response::new(sent.map(|message| FromBroker { message: Some(*message) }).map(Ok).boxed()))
+        let (refuse_build, too_old) = oneshot::channel();
+        selvedge_proto::spawn(serve(self.0.clone(), attached, subject, request.into_inner(), out, refuse_build));
+        let messages = sent.map(|message| Ok(FromBroker { message: Some(*message) }));
+        // Every release shows the text of a status and retries later. `Upgrade` would blame the protocol version.
+        let refusal = too_old.into_stream().filter_map(|too_old| std::future::ready(too_old.ok()));
+        let refusal = refusal.map(|too_old| Err(Status::failed_precondition(too_old.to_string())));
+        Ok(Response::new(messages.chain(refusal).boxed()))
     }
 }
 
@@ -97,12 +103,19 @@ async fn first_hello(incoming: &mut Streaming<FromEnd>) -> Option<Hello> {
     }
 }
 
-async fn serve(edge: Arc<Edge>, attached: Attached, subject: Id, mut incoming: Streaming<FromEnd>, out: Outbox) {
+async fn serve(
+    edge: Arc<Edge>,
+    attached: Attached,
+    subject: Id,
+    mut incoming: Streaming<FromEnd>,
+    out: Outbox,
+    refuse_build: oneshot::Sender<TooOld>,
+) {
     let (connection, source) = (attached.connection.clone(), attached.source);
-    match greet(&edge, attached, subject, &mut incoming, out).await {
-        Ok((end, features, presence)) => {
+    match greet(&edge, attached, subject, &mut incoming, out, refuse_build).await {
+        Ok(Greeted { end, presence, is_unexamined }) => {
             tracing::debug!(end = %end.peer.id, %source, stream = end.number, "control stream attached");
-            run(&edge, &end, features, presence, &mut incoming).await;
+            run(&edge, &end, is_unexamined, presence, &mut incoming).await;
             detach(&edge, &end);
         }
         Err(why) => metrics::control_closed(why),
@@ -111,24 +124,24 @@ async fn serve(edge: Arc<Edge>, attached: Attached, subject: Id, mut incoming: S
     connection.cancel();
 }
 
-/// What an end has announced that its stream supports.
-#[derive(Clone, Copy)]
-struct Features {
-    can_rest: bool,
-    follows_authorities: bool,
+/// An end that has just attached.
+struct Greeted {
+    end: Arc<End>,
+    /// Only for a client.
+    presence: Option<Presence>,
     /// Its checkpoint is ahead of this broker, which could not ask a quorum why.
     is_unexamined: bool,
 }
 
-/// Exchanges hellos, attaches the end, and tells it what it needs. Also returns its features, and
-/// a client's presence.
+/// Exchanges hellos, attaches the end, and tells it what it needs.
 async fn greet(
     edge: &Arc<Edge>,
     attached: Attached,
     subject: Id,
     incoming: &mut Streaming<FromEnd>,
     out: Outbox,
-) -> Result<(Arc<End>, Features, Option<Presence>), &'static str> {
+    refuse_build: oneshot::Sender<TooOld>,
+) -> Result<Greeted, &'static str> {
     let hello = first_hello(incoming).await.ok_or("no_hello")?;
     let answer = |message| {
         // If the queue has no reader, the stream has ended.
@@ -137,6 +150,17 @@ async fn greet(
     if hello.protocol_min > *PROTOCOL.end() || hello.protocol_max < *PROTOCOL.start() {
         answer(Out::Upgrade(Upgrade { protocol_min: *PROTOCOL.start(), protocol_max: *PROTOCOL.end() }));
         return Err("upgrade");
+    }
+    if let Err(too_old) = supported::check(&hello.build) {
+        if edge.too_old_logged.begin(subject, Instant::now()) {
+            tracing::warn!(
+                end = %attached.peer.id, source = %attached.source.ip(), build = printable_build(&hello.build),
+                "refused a machine that is older than {}: upgrade it", supported::OLDEST
+            );
+        }
+        // Fails only if the stream has ended.
+        let _ = refuse_build.send(too_old);
+        return Err("too_old");
     }
     let kind = attached.peer.id.kind();
     if hello.role != kind.as_str() {
@@ -157,7 +181,6 @@ async fn greet(
     let (login, grant) = login.unzip();
     let country = edge.countries.load().of(attached.source.ip());
     let caller = Caller::new(&state, &attached.peer, subject, login, attached.source.ip());
-    // Earlier clients do not report it.
     let platform = Some(clipped(&hello.platform)).filter(|platform| !platform.is_empty());
     let caller = caller.map(|caller| Caller { country, platform, ..caller });
     let end = End::new(
@@ -172,8 +195,7 @@ async fn greet(
         out.clone(),
     );
     end.is_behind_proxy.store(!hello.way.is_empty(), std::sync::atomic::Ordering::Relaxed);
-    // Released builds do not report their port.
-    let has_own_port = hello.local_port == 0 || hello.local_port == u32::from(attached.source.port());
+    let has_own_port = hello.local_port == u32::from(attached.source.port());
     if attached.is_direct && hello.way.is_empty() && has_own_port {
         end.direct_socket.get_or_init(|| attached.socket.as_ref().map(Arc::downgrade).unwrap_or_default());
     }
@@ -188,21 +210,7 @@ async fn greet(
             certificate_ends_ms: crate::caller::standing::ephemeral(&state, &end.peer)
                 .map_or(end.peer.not_after_ms, |_| 0),
             way: printable(&hello.way, TEXT_CHARS_MAX),
-            features: [
-                DIALLED_ADDRESS,
-                EXIT,
-                INSTANCES,
-                KEEPS_DIRECT,
-                OFFLINE,
-                PHONES,
-                RULES_IN_PARTS,
-                STAYS_ATTACHED,
-                WEB_APPLICATIONS_3,
-            ]
-            .map(str::to_owned)
-            .into_iter()
-            .filter(|known| hello.features.contains(known))
-            .collect(),
+            features: hello.features.iter().find(|name| *name == feature::EXIT).into_iter().cloned().collect(),
             ..Machine::default()
         });
     }
@@ -240,8 +248,7 @@ async fn greet(
     let claimed = |text: &str| printable(text, Sighting::TEXT_BYTES_MAX);
     let presence =
         (kind == Kind::Client).then(|| Presence::new(edge, subject, claimed(&hello.platform), claimed(&hello.build)));
-    let has = |feature: &str| hello.features.iter().any(|it| it == feature);
-    Ok((end, Features { can_rest: has(RESTS), follows_authorities: has(AUTHORITIES), is_unexamined }, presence))
+    Ok(Greeted { end, presence, is_unexamined })
 }
 
 /// Makes a reported build safe to show in a terminal, and small enough to send to every broker each second.
@@ -275,7 +282,7 @@ fn own_hello(edge: &Edge, state: &State, stream: u64) -> Hello {
         stream,
         node: edge.ground.node(),
         name: edge.name.clone(),
-        features: vec![RESUME.to_owned(), KEEPS_DIRECT.to_owned(), CREDENTIALS.to_owned()],
+        features: feature::OF_EVERY_BROKER.map(str::to_owned).into(),
         uptime_ms: edge.started.elapsed().as_millis() as u64,
         ..Hello::default()
     }
@@ -301,7 +308,7 @@ fn detach(edge: &Arc<Edge>, end: &Arc<End>) {
 async fn run(
     edge: &Arc<Edge>,
     end: &Arc<End>,
-    Features { can_rest, follows_authorities, is_unexamined }: Features,
+    is_unexamined: bool,
     mut presence: Option<Presence>,
     incoming: &mut Streaming<FromEnd>,
 ) {
@@ -375,7 +382,7 @@ async fn run(
                 }
                 offers.refresh(edge, end);
                 // A withdrawn offer must arrive before the download ends.
-                let can_rest = can_rest && !offers.is_updating();
+                let can_rest = !offers.is_updating();
                 let rest = pings::rest(end.kind(), edge.ends.len(), edge.limits().pings_per_second);
                 let rest = if can_rest && !rest.is_zero() && silence::may_rest(edge, end) { rest } else { Duration::ZERO };
                 let Some(ping) = pings.ping(Instant::now(), rest) else { return end.close("silent") };
@@ -389,13 +396,11 @@ async fn run(
                 }
                 destinations.expire(edge, end);
             }
-            Ok(()) = authorities.changed(), if follows_authorities => told.refresh_authorities(edge, end),
+            Ok(()) = authorities.changed() => told.refresh_authorities(edge, end),
             changed = lists.changed() => if changed.is_ok() {
                 let list = lists.borrow_and_update().clone();
                 // The end has to know the list's signer first.
-                if follows_authorities {
-                    told.refresh_authorities(edge, end);
-                }
+                told.refresh_authorities(edge, end);
                 if let Some(list) = list {
                     end.send(Out::Brokers(list));
                 }
