@@ -19,8 +19,7 @@ pub const fn is(_bug: &str) -> bool {
     false
 }
 
-/// Panics in a drain, for the scenarios that need a command that panics, and in this crate's unit tests.
+/// Panics in a drain, in this crate's unit tests.
 pub(crate) fn panic_in(command: &selvedge_domain::Command) {
-    let is_drain = matches!(command.body, selvedge_domain::Body::DrainBroker(_));
-    assert!(!(is_drain && (cfg!(test) || is("drains-panic"))), "a planted bug");
+    assert!(!(cfg!(test) && matches!(command.body, selvedge_domain::Body::DrainBroker(_))), "a planted bug");
 }

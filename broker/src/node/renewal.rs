@@ -245,7 +245,7 @@ impl Renewal {
             knows: Some(self.known_authority()),
             replaces: String::new(),
         };
-        match self.cluster.propose(Asker::BROKER, Body::CertificateIssued(issued.in_force(&state)), None).await {
+        match self.cluster.propose(Asker::BROKER, Body::CertificateIssued(issued), None).await {
             // It is already recorded, and this broker was behind.
             Err(ProposeError::Refused(refused)) if refused.code == RejectedCode::Conflict => Ok(()),
             other => Ok(other.map(drop)?),

@@ -90,9 +90,9 @@ impl Service {
         Ok(())
     }
 
-    /// Returns true if a restart passes its sessions on. Earlier builds die of the signal for that.
+    /// Returns true if a restart passes its sessions on.
     pub(crate) fn hands_over(&self) -> bool {
-        self.store.is_some() && self.released.is_none()
+        self.store.is_some()
     }
 }
 

@@ -24,7 +24,6 @@ pub(super) async fn write(run: Arc<Run>, first: usize) {
     let registers = &run.directory.registers;
     let op = run.observed.lock().history.new_write(rand::random_range(0..registers.len()));
     for broker in [first, (first + 1) % run.lab.disks.len()] {
-        let is_released = run.lab.services[broker].lock().await.released.is_some();
         let (key, value) = run.observed.lock().history.invoke(op, broker as u64);
         let operation = json!({ "op": "replace", "path": "displayName", "value": value });
         let request =
@@ -36,10 +35,7 @@ pub(super) async fn write(run: Arc<Run>, first: usize) {
             continue;
         };
         observed.history.answer(op, Attempt::Done(position));
-        // Builds before 0.3.0 may answer a change with the earlier value.
-        if !is_released {
-            observed.answers.push((value, body["displayName"].as_str().unwrap_or_default().to_owned()));
-        }
+        observed.answers.push((value, body["displayName"].as_str().unwrap_or_default().to_owned()));
         return;
     }
 }

@@ -43,9 +43,6 @@ impl Core {
         idempotency: Option<&[u8; 32]>,
         if_rejected: IfRejected,
     ) -> Result<Command, ProposeError> {
-        if crate::planted::is("commands-are-not-tried") {
-            return Ok(command);
-        }
         let command = Arc::new(command);
         let mut verdict = self.verdict(self.published.state(), &command, idempotency).await?;
         if matches!(verdict, Verdict::Rejected(_)) {

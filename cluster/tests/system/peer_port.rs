@@ -10,7 +10,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use selvedge_cluster::restore::Source;
-use selvedge_cluster::{ENTRIES_IN_FLIGHT_MAX, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, MESSAGE_BYTES_MAX};
+use selvedge_cluster::{ENTRIES_IN_FLIGHT_MAX, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, RAFT_MESSAGE_BYTES_MAX};
 use selvedge_domain::command::{
     AddSecretKey, COMMAND_BYTES_MAX, CaStep, ChangeCa, EmergencyRotation, PutBroker, PutSealingKey, RecoverFromTheft,
     Suspects,
@@ -199,7 +199,7 @@ async fn prepare_emergency(leader: &Broker) -> (Body, wire::ProposeRequest) {
     }));
     let body = Body::PutSealingKey(PutSealingKey { public_key: vec![6; 32] });
     let command = Command { actor: Actor::BROKER, proposer: 77, dedupe: None, body };
-    let request = wire::ProposeRequest { command: command.encode(VERSION).unwrap().into(), credential: String::new() };
+    let request = wire::ProposeRequest { command: command.encode().into(), credential: String::new() };
     (Body::RecoverFromTheft(RecoverFromTheft { stolen: Vec::new(), rotation }), request)
 }
 
@@ -327,8 +327,7 @@ async fn a_removed_broker_gets_no_answers() {
     let at_third = call(third);
     // A follower names the leader and forwards nothing: a command is forwarded at most once.
     let command = Command::new(Actor::BROKER, gone.node, None, Body::Tick(()))
-        .encode(VERSION)
-        .expect("this build knows it")
+        .encode()
         .into();
     let propose = at_third.request(wire::ProposeRequest { command, credential: String::new() });
     let passed = PeerClient::new(at_third.channel.clone()).propose(propose).await.unwrap().into_inner();
@@ -528,9 +527,9 @@ async fn raft_calls_are_in_the_callers_own_name_of_its_own_term_and_bounded() {
         long.entries.last_mut().unwrap().id.as_mut().unwrap().index = index;
     }
     refusal(caller.append(long).await, Code::InvalidArgument, "the entries exceed");
-    let large = append(vote(term, follower.node), term, COMMAND_BYTES_MAX + 100);
+    let large = append(vote(term, follower.node), term, selvedge_domain::entry::UNSPLIT_BYTES_MAX + 100);
     refusal(caller.append(large).await, Code::InvalidArgument, "the entries exceed");
-    let vast = append(vote(term, follower.node), term, MESSAGE_BYTES_MAX + 1);
+    let vast = append(vote(term, follower.node), term, RAFT_MESSAGE_BYTES_MAX + 1);
     refusal(caller.append(vast).await, Code::OutOfRange, "");
     // None of this has affected any broker.
     assert_eq!(to.cluster.status().term, term);
@@ -658,7 +657,7 @@ async fn a_leader_answers_busy_only_to_a_broker_with_too_many_commands_waiting()
     let caller = Stranger::new(&host.broker, &setup.authority, &member, 77);
     let proposal = |actor, node| {
         let command =
-            Command::new(actor, node, None, Body::Tick(())).encode(VERSION).expect("this build knows it").into();
+            Command::new(actor, node, None, Body::Tick(())).encode().into();
         wire::ProposeRequest { command, credential: String::new() }
     };
     let propose = || proposal(Actor::BROKER, 77);
@@ -729,7 +728,7 @@ async fn a_leader_whose_disk_hangs_accepts_nothing_that_it_could_not_write() {
     let stall = host.log.stall();
     loop {
         let command =
-            Command::new(Actor::BROKER, 77, None, Body::Tick(())).encode(VERSION).expect("this build knows it").into();
+            Command::new(Actor::BROKER, 77, None, Body::Tick(())).encode().into();
         let mut request = caller.request(wire::ProposeRequest { command, credential: String::new() });
         request.set_timeout(Duration::from_millis(100));
         match PeerClient::new(caller.channel.clone()).propose(request).await {

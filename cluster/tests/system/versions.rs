@@ -59,27 +59,27 @@ fn a_cluster_of_two_builds_accepts_every_write_through_upgrade_downgrade_and_rai
     let mut cluster = Processes::new();
     let mut brokers = cluster.voters(3);
     cluster.work(&mut brokers, WRITES);
-    refused(brokers[0].ask("raise 6"), "supports version 5");
+    refused(brokers[0].ask("raise 7"), "supports version 6");
 
-    // One broker runs the next version: it decides as the others do, and proposes nothing that they do not know.
+    // One broker runs the next version: the leader refuses what the others do not know.
     let old = brokers.remove(0);
     old.leave();
     let mut new = cluster.start(0, &next);
     new.ready();
     brokers.insert(0, new);
-    versions(&mut brokers[1], "[5, 5, 6] 5");
+    versions(&mut brokers[1], "[6, 6, 7] 6");
     brokers[0].ask("create Kept").unwrap();
-    assert_eq!(brokers[1].ask("has kept").unwrap(), "Kept", "the rules of version 5 are in force");
-    refused(brokers[0].ask("rename Kept other"), "requires cluster version 6");
+    assert_eq!(brokers[1].ask("has kept").unwrap(), "Kept", "the rules of version 6 are in force");
+    refused(brokers[0].ask("rename Kept other"), "requires cluster version 7");
     refused(brokers[1].ask("rename Kept other"), "not known to this build");
-    refused(brokers[0].ask("raise 6"), "which supports version 5");
+    refused(brokers[0].ask("raise 7"), "which supports version 6");
     cluster.work(&mut brokers, WRITES);
 
     // All run it, and then none does again: until the raise, a downgrade is possible.
     let brokers = replace_all(&mut cluster, brokers, &next);
     let mut brokers = replace_all(&mut cluster, brokers, &this);
     assert_eq!(cluster.told().again, Vec::<String>::new(), "a planned stop refuses no write");
-    versions(&mut brokers[0], "[5, 5, 5] 5");
+    versions(&mut brokers[0], "[6, 6, 6] 6");
     assert_eq!(brokers[0].ask("has kept").unwrap(), "Kept");
 
     // A new broker with the newer build applies the log from its beginning, and reaches the same state.
@@ -87,35 +87,35 @@ fn a_cluster_of_two_builds_accepts_every_write_through_upgrade_downgrade_and_rai
     let mut learner = cluster.start(3, &next);
     cluster.join(&mut learner, &mut brokers[0]).unwrap();
     learner.ready();
-    versions(&mut brokers[0], "[6, 6, 6, 6] 5");
+    versions(&mut brokers[0], "[7, 7, 7, 7] 6");
     cluster.work(&mut brokers, WRITES);
 
     // A learner counts as much as a voter.
     learner.leave();
     let mut learner = cluster.start(3, &this);
     learner.ready();
-    versions(&mut brokers[0], "[5, 6, 6, 6] 5");
-    refused(brokers[0].ask("raise 6"), "which supports version 5");
+    versions(&mut brokers[0], "[6, 7, 7, 7] 6");
+    refused(brokers[0].ask("raise 7"), "which supports version 6");
     learner.leave();
-    refused(brokers[0].ask("raise 6"), "");
+    refused(brokers[0].ask("raise 7"), "");
     let mut learner = cluster.start(3, &next);
     learner.ready();
-    versions(&mut brokers[0], "[6, 6, 6, 6] 5");
+    versions(&mut brokers[0], "[7, 7, 7, 7] 6");
     brokers.push(learner);
 
-    // The raise: from its entry on, all decide by the new rules, and the new kind of command is accepted.
-    brokers[1].ask("raise 6").unwrap();
+    // The raise: from its entry on, the new kind of command is accepted.
+    brokers[1].ask("raise 7").unwrap();
     for broker in &mut brokers {
-        versions(broker, "[6, 6, 6, 6] 6");
+        versions(broker, "[7, 7, 7, 7] 7");
     }
     brokers[2].ask("create Small").unwrap();
-    assert_eq!(brokers[0].ask("has small").unwrap(), "small", "the rules of version 6 are in force");
+    assert_eq!(brokers[0].ask("has small").unwrap(), "small", "the rules of version 7 are in force");
     assert_eq!(brokers[0].ask("has kept").unwrap(), "Kept", "what was decided before stays as it is");
     brokers[0].ask("rename Kept renamed").unwrap();
     assert_eq!(brokers[1].ask("has renamed").unwrap(), "renamed");
-    brokers[1].ask("raise 6").unwrap();
-    refused(brokers[1].ask("raise 5"), "between 6 and 6");
-    refused(brokers[1].ask("raise 7"), "which supports version 6");
+    brokers[1].ask("raise 7").unwrap();
+    refused(brokers[1].ask("raise 6"), "between 7 and 7");
+    refused(brokers[1].ask("raise 8"), "which supports version 7");
     cluster.work(&mut brokers, WRITES);
 
     // There is no way back: the older build is told so, on existing data and as a new broker, and the others continue.
@@ -134,8 +134,8 @@ fn a_cluster_of_two_builds_accepts_every_write_through_upgrade_downgrade_and_rai
     cluster.check(brokers);
 }
 
-// A broker that was away during the raise meets it in the log, or in a snapshot: it stops there, before it decides
-// anything by rules that it does not know.
+// A broker that was away during the raise meets it in the log, or in a snapshot: it stops there, before it applies
+// anything that it does not know.
 #[test]
 #[ignore = "interop: needs a build with the feature `next` in SELVEDGE_NEXT_BUILD"]
 fn an_older_build_that_missed_the_raise_stops_when_it_gets_there() {
@@ -143,7 +143,7 @@ fn an_older_build_that_missed_the_raise_stops_when_it_gets_there() {
     let mut cluster = Processes::new();
     let brokers = cluster.voters(3);
     let mut brokers = replace_all(&mut cluster, brokers, &next);
-    versions(&mut brokers[0], "[6, 6, 6] 5");
+    versions(&mut brokers[0], "[7, 7, 7] 6");
     // The raise succeeds while the last report of the killed broker still counts; then it restarts with the older
     // build.
     let begun = Instant::now();
@@ -151,7 +151,7 @@ fn an_older_build_that_missed_the_raise_stops_when_it_gets_there() {
         let asleep = brokers.remove(2);
         let place = asleep.place;
         asleep.kill();
-        let Err(refused) = brokers[0].ask("raise 6") else { break place };
+        let Err(refused) = brokers[0].ask("raise 7") else { break place };
         // An election took longer than that.
         assert!(begun.elapsed() < PATIENCE, "its last report still counts: {refused}");
         let mut back = cluster.start(place, &next);

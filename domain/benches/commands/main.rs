@@ -1,4 +1,5 @@
-//! Measures how long a broker takes to apply each command, with a quarter of the full size and with all of it.
+//! Measures how long the leader takes to decide each command, with a quarter of the full size and with all of it. For the
+//! full size, it also prints the size of the entry, and how long a follower takes to apply that.
 //!
 //! Four times the size should take about four times as long; a quadratic step takes sixteen times. The last column is a
 //! hash of the outcome, state and journal, which an optimisation must leave unchanged.
@@ -11,15 +12,16 @@ mod people;
 
 use anyhow::{Context as _, Result};
 use selvedge_domain::testing::{NODE, Replica, apply, group_objects, objects};
-use selvedge_domain::{Actor, Body, Changes, Command, Id, Outcome, sha256};
+use selvedge_domain::{Actor, Body, Changes, Command, Id, Outcome, entry, sha256};
 
 type Scenario = fn(&mut Bench);
 
-const SCENARIOS: [(&str, Scenario); 8] = [
+const SCENARIOS: [(&str, Scenario); 9] = [
     ("applications", applications::administrator),
     ("leads", applications::lead),
     ("publishing", applications::publishing),
     ("lists", people::lists),
+    ("large", people::large),
     ("invitations", people::invitations),
     ("directory", people::directory),
     ("logins", people::logins),
@@ -35,18 +37,21 @@ fn main() -> Result<()> {
     let is_known = |name: &String| SCENARIOS.iter().any(|(known, _)| known == name);
     anyhow::ensure!(wanted.iter().all(is_known), "the scenarios are {:?}", SCENARIOS.map(|(name, _)| name));
     println!(
-        "{:<72} {:>8} {:>8} {:>6}  result",
+        "{:<72} {:>8} {:>8} {:>6} {:>8} {:>12}  result",
         "CPU time in ms",
         format!("n={}", size / 4),
         format!("n={size}"),
-        "ratio"
+        "ratio",
+        "follower",
+        "entry bytes"
     );
     let mut slowest_ms = 0;
     for (_, scenario) in SCENARIOS.iter().filter(|(name, _)| wanted.is_empty() || wanted.iter().any(|it| it == name)) {
         let [small, large] = [size / 4, size].map(|n| Bench::run(n, *scenario));
         for (small, large) in small.iter().zip(&large) {
             let ratio = large.cpu_ms as f64 / small.cpu_ms.max(1) as f64;
-            println!("{:<72} {:>8} {:>8} {ratio:>6.1}  {}", large.name, small.cpu_ms, large.cpu_ms, large.result);
+            let Sample { name, cpu_ms, follower_ms, entry_bytes, result } = large;
+            println!("{name:<72} {:>8} {cpu_ms:>8} {ratio:>6.1} {follower_ms:>8} {entry_bytes:>12}  {result}", small.cpu_ms);
             slowest_ms = slowest_ms.max(large.cpu_ms);
         }
     }
@@ -129,6 +134,8 @@ fn is_measured(body: &Body) -> bool {
 struct Sample {
     name: &'static str,
     cpu_ms: u64,
+    follower_ms: u64,
+    entry_bytes: usize,
     result: String,
 }
 
@@ -153,8 +160,8 @@ impl Bench {
     /// Applies a command without measuring it, and returns the IDs that it created.
     #[track_caller]
     fn prepare(&mut self, actor: Actor, body: Body) -> Vec<Id> {
-        self.replica.changes = Changes::default();
-        match self.replica.apply(NODE, actor, body) {
+        let command = Command::new(actor, NODE, None, body);
+        match self.replica.state.apply(self.replica.now_ms, &command, &mut Changes::default()) {
             Outcome::Done { ids, .. } => ids,
             Outcome::Refused(rejected) => panic!("rejected: {rejected}"),
         }
@@ -172,13 +179,17 @@ impl Bench {
         assert!(is_measured(&body), "update `is_measured` for `{name}`");
         let command = Command::new(actor, NODE, None, body);
         let mut changes = Changes::default();
+        let mut follower = self.replica.state.clone();
         let before_ms = cpu_ms();
         let outcome = self.replica.state.apply(self.replica.now_ms, &command, &mut changes);
-        let cpu_ms = cpu_ms() - before_ms;
+        let entry = entry::encode(&follower, &mut self.replica.state, changes, entry::Name::default());
+        let decided_ms = cpu_ms();
+        assert_eq!(follower.apply_entry(&entry, &mut Changes::default()), Ok(entry::Effect::Applied), "{name}");
+        let follower_ms = cpu_ms() - decided_ms;
         let Outcome::Done { ids, .. } = outcome else { panic!("{name}: {outcome:?}") };
         let meta = self.replica.state.meta();
         let hash = sha256(&[&meta.state_hash, &meta.journal_hash, format!("{ids:?}").as_bytes()]);
-        self.samples.push(Sample { name, cpu_ms, result: hex::encode(&hash[..4]) });
+        self.samples.push(Sample { name, cpu_ms: decided_ms - before_ms, follower_ms, entry_bytes: entry.len(), result: hex::encode(&hash[..4]) });
         ids
     }
 

@@ -54,6 +54,19 @@ pub fn lists(bench: &mut Bench) {
     bench.measure("DeleteUser: who is in all of them", bench.replica.directory(), delete);
 }
 
+/// The largest groups, whose entries must stay small enough for a thin link.
+pub fn large(bench: &mut Bench) {
+    let owner = bench.owner.clone();
+    let users = create_users(bench, 10 * bench.n);
+    let group = GroupFields { display_name: "staff".into(), members: users.clone(), ..GroupFields::default() };
+    bench.measure("CreateGroup: with 10n members", bench.replica.directory(), Body::CreateGroup(group));
+    let list = format!("{{kind: Group, name: all, users: [{}]}}", names("u", 10 * bench.n)[1..].join(","));
+    bench.keep("Apply: create a list of 10n users", owner.clone(), configuration([list]));
+    bench.measure("ChangeUser: add a member to it", owner.clone(), regroup(users[0], vec!["all".into()]));
+    let list = format!("{{kind: Group, name: all, users: [{}]}}", names("u", 10 * bench.n).join(","));
+    bench.measure("Apply: add a member to it", owner, configuration([list]));
+}
+
 pub fn invitations(bench: &mut Bench) {
     let n = bench.n;
     let owner = bench.owner.clone();

@@ -13,7 +13,6 @@ use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use rustls::ClientConfig;
 use selvedge_domain::command::{Dedupe, RegisterClient, ReplaceUser, UserFields};
-use selvedge_domain::decide::VERSION;
 use selvedge_domain::limits::DEDUPE_WINDOW;
 use selvedge_domain::rows::User;
 use selvedge_domain::state::Table;
@@ -103,8 +102,7 @@ impl Brokers {
         };
         let boot = u64::from(std::process::id()) << 32 | u64::from(std::time::UNIX_EPOCH.elapsed()?.subsec_nanos());
         let register = Command::new(Actor::BROKER, self.node, None, Body::RegisterClient(RegisterClient { boot }))
-            .encode(VERSION)
-            .expect("this build can encode the command")
+            .encode()
             .into();
         let done = client.settled(0, register, String::new()).await?;
         client.session_id = *done.ids.first().context("the registration has no ID")?;
@@ -244,8 +242,7 @@ impl Client {
         let dedupe =
             Dedupe { client: self.session_id, seq: slot.seq, acked_below: slot.acked_below, idempotency: None };
         Command::new(asker.actor.clone(), self.node, Some(dedupe), body)
-            .encode(VERSION)
-            .expect("this build can encode the command")
+            .encode()
             .into()
     }
 

@@ -2,7 +2,7 @@
 //! this machine. Then the brokers alone are killed, filled, restarted and saved.
 //!
 //! Both products use gRPC with mutual TLS on client and peer ports, and answer a write once a quorum of three processes
-//! has synced it. A command replaces one user's attributes (256 bytes) and is decided and applied by every broker; a put
+//! has synced it. A command replaces one user's attributes (256 bytes) and is decided by the leader and applied by every broker; a put
 //! writes 256 bytes under one key. There are as many keys as users, chosen in the same way.
 
 mod brokers;

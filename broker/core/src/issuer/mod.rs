@@ -171,7 +171,7 @@ pub struct Issued {
 
 impl Issued {
     /// The command that records the certificate in the log. `replaces` is the serial of the one that it renews.
-    pub fn command(&self, of: Subject, replaces: Option<&str>, state: &State) -> Body {
+    pub fn command(&self, of: Subject, replaces: Option<&str>) -> Body {
         let issued = CertificateIssued {
             serial: self.serial.clone(),
             subject: self.id.to_string(),
@@ -182,7 +182,7 @@ impl Issued {
             knows: self.knows,
             replaces: replaces.unwrap_or_default().to_owned(),
         };
-        Body::CertificateIssued(issued.in_force(state))
+        Body::CertificateIssued(issued)
     }
 }
 
