@@ -239,7 +239,7 @@ impl Portal {
                 {
                     info!(start_page = now.start(), applications = now.applications().count(), "presenting");
                 }
-                self.certificates.share(now.as_deref().and_then(Site::challenges).unwrap_or_default());
+                self.certificates.share(now.as_deref().map(Site::challenges).unwrap_or_default());
                 self.site.store(now);
             }
             if self.site.load().is_some()

@@ -23,9 +23,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::super::Ground as _;
-use super::fixture::{
-    Attached, Manner, TestBroker, apply, drain, enrol, hello, start_broker, user_fields, with_connector,
-};
+use super::fixture::{Attached, Manner, TestBroker, apply, drain, enrol, start_broker, user_fields, with_connector};
 
 const OBJECTS: &str = "
 {kind: Directory, name: corp, issuer: 'https://id.example', client_id: x, domains: [demo.test], login_life_s: 3600}
