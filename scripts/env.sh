@@ -20,7 +20,7 @@ tools="$target/tools"
 # Shared by all clones.
 cache="${XDG_CACHE_HOME:-${HOME:-/root}/.cache}/selvedge"
 # Oldest first; docs/reference/compatibility.md has their versions.
-releases=(a2e68fc 3fe4da7 d7d5ee2 e206132c)
+releases=(a2e68fc 3fe4da7 d7d5ee2 e206132c 32067160)
 
 # Prints the commit of the working tree, with `-dirty` if files differ from it. Fails outside a clone.
 current_commit() {

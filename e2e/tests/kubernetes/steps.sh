@@ -440,7 +440,7 @@ only_a_cluster_at_the_public_url_prevents_a_new_one() {
 
 the_released_chart_upgrades_with_its_values() {
   mkdir released
-  git -C "$ROOT" -c safe.directory='*' archive d7d5ee2 deploy/helm docs/alerts.yaml | tar -x -C released
+  git -C "$ROOT" -c safe.directory='*' archive 32067160 deploy/helm docs/alerts.yaml | tar -x -C released
   helm install old released/deploy/helm/selvedge-broker --namespace old --create-namespace --wait --timeout 3m \
     --set "image.repository=registry.example.com/selvedge,image.tag=$VERSION,resources.requests.cpu=10m" \
     --set region=frankfurt,cluster.trustDomain=example.com,replicas=1

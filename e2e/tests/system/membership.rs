@@ -148,11 +148,11 @@ fn the_leader_can_be_removed_and_a_learner_promoted() {
         let status = deployment.run(&["cluster", "status", "--json"]);
         serde_json::from_slice::<Value>(&status.stdout).is_ok_and(|status| status["leader_name"] == *next)
     });
-    assert!(deployment.ok(&["cluster", "raise-version"]).contains("nothing to finalise"));
-    deployment.ok(&["cluster", "raise-version", "5"]);
+    assert!(deployment.ok(&["cluster", "finalise"]).contains("nothing to finalise"));
+    deployment.ok(&["cluster", "finalise", &deployment.get("cluster")["version"].to_string()]);
     deployment.ok(&["cluster", "limit", "key_uses", "7"]);
     assert_eq!(deployment.json(&["cluster", "limit", "--json"])["key_uses"], 7);
-    let refused = deployment.run(&["cluster", "raise-version", "99"]);
+    let refused = deployment.run(&["cluster", "finalise", "99"]);
     assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("version"), "{refused:?}");
 
     let leader = deployment.leader();

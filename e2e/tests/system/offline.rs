@@ -155,30 +155,18 @@ fn a_name_that_nobody_has_used_resolves_offline() {
 
 #[test]
 #[ignore = "interop"]
-fn released_build_e206132c_fails_closed_as_a_client_and_as_a_connector() {
-    let (mut shop, _, address, _) = office();
-    let (old, target, [old_address]) = (released_build("e206132c"), shop.target(), free_ports());
+fn released_build_32067160_has_offline_access_as_a_client_and_as_a_connector() {
+    let mut shop = Shop::on(Deployment::for_failover(selvedge_e2e::binary()));
+    let (old, target, [address]) = (released_build("32067160"), shop.target(), free_ports());
     let deployment = &mut shop.deployment;
+    deployment.connector("connector", &["shop.internal"]);
+    deployment.kill("connector");
+    let config = deployment.path("connector.toml");
+    deployment.keep("connector", deployment.command_of(&old, &["connector", "run", "--config", text(&config)]));
     let laptop = deployment.client("laptop", "ann@test.example");
-    let connect = ["client", "connect", &target, "--listen", &old_address.to_string(), "--state", text(&laptop)];
-    deployment.keep("old-client", deployment.command_of(&old, &connect));
-    drop(session(old_address));
+    let connect = ["client", "connect", &target, "--listen", &address.to_string(), "--state", text(&laptop)];
+    deployment.keep("client", deployment.command_of(&old, &connect));
+    drop(session(address));
     lose_quorum(deployment, "connector", &["shop"], "1h");
     drop(session(address));
-    exchange(old_address).unwrap_err();
-
-    deployment.kill("connector");
-    let run = ["connector", "run", "--config", text(&deployment.path("connector.toml"))].map(str::to_owned);
-    deployment.keep("old-connector", deployment.command_of(&old, &run.each_ref().map(String::as_str)));
-    wait("the end of offline access", || as_root(deployment, "status").contains("no connector carries it"));
-    exchange(address).unwrap_err();
-    deployment.start_broker(1);
-    drop(session(address));
-    deployment.wait_for_finding("ignores the `offline_for`");
-
-    let export = deployment.path("export.yaml");
-    std::fs::write(&export, deployment.command_of(&old, &["get", "-o", "yaml"]).output().unwrap().stdout).unwrap();
-    let applied = deployment.command_of(&old, &["apply", "-f", text(&export)]).output().unwrap();
-    assert!(applied.status.success(), "{}", said(&applied));
-    assert!(deployment.ok(&["get", "-o", "yaml"]).contains("offline_for: 1h"));
 }

@@ -238,31 +238,8 @@ fn sessions_wait_for_a_lone_broker_unless_their_segment_holds_none() {
 
 #[test]
 #[ignore = "interop"]
-fn released_build_a2e68fc_has_sessions_that_end_with_their_broker() {
-    sessions_of_release("a2e68fc", false);
-}
-
-#[test]
-#[ignore = "interop"]
-fn released_build_3fe4da7_has_sessions_that_end_with_their_broker() {
-    sessions_of_release("3fe4da7", false);
-}
-
-#[test]
-#[ignore = "interop"]
-fn released_build_d7d5ee2_has_sessions_that_outlive_their_broker() {
-    sessions_of_release("d7d5ee2", true);
-}
-
-#[test]
-#[ignore = "interop"]
-fn released_build_e206132c_has_sessions_that_outlive_their_broker() {
-    sessions_of_release("e206132c", true);
-}
-
-/// Runs a released client, a released connector, and both, with a broker of this build.
-fn sessions_of_release(commit: &str, can_resume: bool) {
-    let old = selvedge_e2e::released_build(commit);
+fn released_build_32067160_has_sessions_that_outlive_their_broker() {
+    let old = selvedge_e2e::released_build("32067160");
     for (client, connector) in [(&*old, &*old), (&old, binary()), (binary(), &old)] {
         let mut shop = Shop::prepare(1);
         let (target, [listen], web) = (shop.target(), free_ports(), shop.deployment.brokers[0].web.to_string());
@@ -297,11 +274,7 @@ fn sessions_of_release(commit: &str, can_resume: bool) {
         let mut live = session(listen);
         talk(&mut live);
         deployment.kill_broker(0);
-        if can_resume {
-            deployment.start_broker(0);
-            talk(&mut live);
-        } else {
-            assert!(is_cut(&mut live), "{client:?} with {connector:?}");
-        }
+        deployment.start_broker(0);
+        talk(&mut live);
     }
 }

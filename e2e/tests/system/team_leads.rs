@@ -51,7 +51,7 @@ fn a_team_lead_is_appointed_and_manages_an_application_in_a_browser() {
 
 #[test]
 #[ignore = "interop"]
-fn released_build_d7d5ee2_keeps_what_a_team_lead_manages_with_the_cli() {
+fn released_build_32067160_keeps_what_a_team_lead_manages_with_the_cli() {
     let (mut shop, _) = crate::provider::shop(3, "");
     shop.deployment.connector("connector", &["shop.internal", "ledger.pay.internal"]);
     let laptop = shop.deployment.client("laptop", "ann@test.example");
@@ -83,22 +83,18 @@ fn released_build_d7d5ee2_keeps_what_a_team_lead_manages_with_the_cli() {
     assert!(said(&offline).contains("leads cannot change `offline_for`"), "{}", said(&offline));
     lead(deployment, "app disable books");
 
-    let old = released_build("d7d5ee2");
+    let old = released_build("32067160");
     let released = |line: &str| succeeds(deployment.command_of(&old, &words(line)));
     let [export, dated] = ["export.yaml", "dated.yaml"].map(|name| deployment.path(name));
-    std::fs::write(&export, released("get -o yaml")).unwrap();
     let policy =
         "{kind: Policy, name: visit, expires: '2099-01-01', allow: {users: [bob@test.example], segments: [books]}}";
     std::fs::write(&dated, policy).unwrap();
     lead(deployment, &format!("apply -f {}", text(&dated)));
     let before = deployment.ok(&words("get -o yaml"));
     assert!(["kind: Delegation", "disabled: true", "expires:"].iter().all(|it| before.contains(it)), "{before}");
-    // The first export lacks the dated policy, and the second has it.
-    for _ in 0..2 {
-        released(&format!("apply --prune -f {}", text(&export)));
-        assert_eq!(deployment.ok(&words("get -o yaml")), before);
-        std::fs::write(&export, released("get -o yaml")).unwrap();
-    }
+    std::fs::write(&export, released("get -o yaml")).unwrap();
+    released(&format!("apply --prune -f {}", text(&export)));
+    assert_eq!(deployment.ok(&words("get -o yaml")), before);
 
     lead(deployment, "app delete books");
     deployment.ok(&words("delegation delete pay --wait enforced"));
