@@ -1,4 +1,4 @@
-# Updates a fleet of the latest release to this version, and finalises the upgrade, while a laptop uses ssh.
+# Upgrades a fleet of 0.5.0 while a laptop uses ssh: `update` harms nothing and names the step for brokers, then updates the rest.
 # shellcheck shell=bash source-path=SCRIPTDIR
 . "$ROOT/e2e/tests/packages/releases.sh"
 
@@ -16,23 +16,50 @@ for name in laptop desktop; do
   add_laptop $name "$old"
   has_access $name
 done
+# Installing a large package on three stopped brokers takes longer than the default reconnect grace period.
+apply <<<"{kind: Segment, name: build, hosts: [build.internal], tcp: ['22'], connector_groups: [office], health_checks: never, hold_s: 900}"
 start_transfer desktop
 
 publish "$new"
 for name in "${!inits[@]}"; do eventually "$old" shown "$name"; done
+brokers=(access iad-1 sin-1)
+cluster_version() { admin cluster status --json | "$TOOLS/jq/run" --raw-output '"version \(.version)."'; }
+broker_journals() { for name in "${brokers[@]}"; do on "$name" 'sudo journalctl --unit selvedge-broker'; done; }
+
+if said="$(admin update start "$new" 2>&1)"; then fail "a broker was updated next to older ones: $said"; fi
+[[ $said == *'journalctl -u selvedge-broker'* ]] || fail "the failure does not lead to the broker's journal: $said"
+expect SE0129 broker_journals
+[[ ${said,,} == *'stop all brokers'* ]] || fail "no journal names the step"
+for name in "${brokers[@]}"; do runs "$name" broker "$old"; done
+for name in office branch; do runs $name connector "$old"; done
+eventually 'version 5.' cluster_version
+eventually bob@example.com admin user create bob@example.com
+has_access laptop
+echo "ok   \`update\` of $RELEASED_COMMIT goes back, and names the step"
+
+admin update off
+for name in "${brokers[@]}"; do must "$name" 'sudo systemctl stop selvedge-broker'; done
+for name in "${brokers[@]}"; do
+  cp "releases/$new/selvedge_${new}_amd64.deb" "$name/root/package"
+  must "$name" 'sudo dpkg --force-unsafe-io --install /package && sudo rm /package'
+done
+# A broker becomes ready only together with the others.
+for name in "${brokers[@]}"; do must "$name" 'sudo systemctl start --no-block selvedge-broker'; done
+for name in "${brokers[@]}"; do runs "$name" broker "$new"; done
+eventually 'version 6.' cluster_version
+expect bob@example.com admin user list
+has_access laptop
+echo "ok   stopped brokers start with $new, and serve the machines of $old"
+
+for name in office branch laptop; do eventually "$old" shown "$name"; done
 admin update start "$new"
-for name in access iad-1 sin-1; do runs $name broker "$new"; done
 for name in office branch; do runs $name connector "$new"; done
 runs laptop client "$new"
 runs desktop client "$old"
 has_access laptop
-echo "ok   $RELEASED_COMMIT updates itself to $new"
-
-admin cluster finalise
-has_access laptop
 has_access desktop
 end_transfer
-echo "ok   an ssh session lives through the update and its finalising"
+echo "ok   \`update\` moves the other machines on, and an ssh session lives through all of it"
 
 eventually "$new current" shown desktop
 runs desktop client "$new"
