@@ -1,6 +1,5 @@
 use std::path::Path;
 
-use selvedge_api::review::LastUse;
 use selvedge_domain::command::Apply;
 use selvedge_domain::rows::Segment;
 use selvedge_domain::spec::{Edit, Kind};

@@ -322,8 +322,7 @@ async fn client(context: &IdentityContext, verified: Verified, finish: Finish) -
     let device = login.device.unwrap_or_default();
     let (grant, enrolled) = match proof {
         Proof::Device(peer) => {
-            let (state, now_ms) = (context.cluster.state(), context.cluster.now_ms());
-            let grant = issuing::grant_of(&state, &issuer, device, &peer.spki_sha256)?;
+            let grant = issuing::grant_of(&context.cluster.state(), &issuer, device, &peer.spki_sha256)?;
             (Some(STANDARD.encode(grant)), None)
         }
         Proof::Csr(csr) => (None, Some(issuing::certified(context, &issuer, device, &csr).await?)),

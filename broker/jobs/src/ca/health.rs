@@ -101,7 +101,7 @@ mod tests {
         ] {
             let imported = imported_until.map(|day: u64| CaImported { expires_ms: day * DAY_MS, ..Default::default() });
             let authority = CaAuthority { own_expires_ms: 1_000 * DAY_MS, imported, ..Default::default() };
-            let found = expiry(&authority, true, day * DAY_MS);
+            let found = expiry(&authority, day * DAY_MS);
             assert_eq!(
                 found.as_ref().map(|it| it.kind.to_string()).as_deref(),
                 expected.map(|(kind, _)| kind),

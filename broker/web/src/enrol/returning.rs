@@ -66,8 +66,7 @@ pub(crate) async fn admit(
         of: Some(subject),
         authority: peer.authority,
         ..CertificateIssued::default()
-    }
-    .in_force(state);
+    };
     if refusal.status != 403 || peer.serial.len() > SERIAL_DIGITS_MAX || !state.can_readmit(&certificate) {
         return Err(refusal);
     }
@@ -85,7 +84,7 @@ pub(crate) async fn admit(
             limit::take(context, Who::Renewals(id))?;
         }
         let knows = state.row::<Certificate>(old.serial.as_bytes()).and_then(|row| row.knows);
-        let certificate = CertificateIssued { replaces: old.serial, knows, ..certificate }.in_force(state);
+        let certificate = CertificateIssued { replaces: old.serial, knows, ..certificate };
         ("readmit", Body::CertificateIssued(certificate), Ok(()))
     } else if !has_lost_authority(context, state, peer) {
         let waiting = waiting(state, subject, peer);

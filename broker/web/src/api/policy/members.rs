@@ -69,7 +69,7 @@ fn not_admitted(state: &State, written: &spec::Group, group: &Group, is_rollback
 mod tests {
     use prost::Message as _;
     use selvedge_domain::command::{AddUser, ChangeUser, Invite, SetEndDate, UserChange};
-    use selvedge_domain::state::Row as _;
+    use selvedge_domain::rows::Row as _;
     use selvedge_domain::testing::{Replica, apply, objects};
     use selvedge_domain::{Body, Id};
     use selvedge_types::RowChange;
