@@ -160,7 +160,7 @@ pub enum Command {
     #[command(subcommand, alias = "backups")]
     Backup(backup::Command),
     /// Show every machine's version, and roll out a new one
-    #[command(aliases = ["updates", "upgrade"])]
+    #[command(alias = "updates")]
     Update(crate::command::machines::update::Args),
     /// Show, renew or rotate the certificate authority (CA)
     #[command(subcommand)]
@@ -189,10 +189,10 @@ pub enum Command {
     #[command(subcommand, alias = "join-rules")]
     JoinRule(join_rule::Command),
     /// Let team leads manage their own applications
-    #[command(subcommand, alias = "delegate")]
+    #[command(subcommand)]
     Delegation(crate::command::people::delegation::Command),
     /// Set the name, logo and help contact that users see
-    #[command(subcommand, aliases = ["organization", "org"])]
+    #[command(subcommand)]
     Organisation(crate::command::cluster::organisation::Command),
     /// Publish Services or form a cluster, from inside a pod
     #[command(subcommand)]
@@ -205,7 +205,7 @@ pub enum Command {
     #[command(subcommand, alias = "contexts")]
     Context(context::Command),
     /// Manage private applications
-    #[command(subcommand, aliases = ["apps", "application", "applications"])]
+    #[command(subcommand, alias = "apps")]
     App(app::Command),
     /// Apply configuration files in one transaction
     Apply(apply::Apply),
@@ -248,10 +248,10 @@ pub enum Command {
     #[command(subcommand, alias = "tokens")]
     Token(keys::Token),
     /// Manage identity providers: single sign-on (SSO) and SCIM
-    #[command(subcommand, aliases = ["directories", "idp", "sso"])]
+    #[command(subcommand, alias = "directories")]
     Directory(directory::Command),
     /// Manage join tokens, which enrol machines
-    #[command(subcommand, aliases = ["keys", "join-token", "join-tokens"])]
+    #[command(subcommand, alias = "keys")]
     Key(keys::Key),
     /// Create one-time codes that let users enrol a device
     #[command(subcommand)]
@@ -272,7 +272,7 @@ pub enum Command {
     #[command(subcommand, alias = "receivers")]
     Receiver(receiver::Command),
     /// Manage mail, chat and webhook notifications
-    #[command(subcommand, aliases = ["channels", "notifications"])]
+    #[command(subcommand, alias = "channels")]
     Channel(channel::Command),
     /// List or close active sessions
     #[command(subcommand, alias = "sessions")]
@@ -292,7 +292,6 @@ pub enum Command {
         code: String,
     },
     /// Print a shell completion script
-    #[command(alias = "completion")]
     Completions {
         /// Shell
         shell: clap_complete::Shell,

@@ -39,7 +39,6 @@ pub enum Command {
         name: String,
     },
     /// Show a context, without its token
-    #[command(alias = "current")]
     #[command(arg = output::json_flag())]
     Show {
         /// Name of the context (default: the current one)

@@ -61,10 +61,7 @@ pub fn expand(mut words: Vec<OsString>) -> Vec<OsString> {
     let is_operand = |index: usize| !word(index).is_empty() && !word(index).starts_with('-');
     match word(1) {
         "explain" | "path" if is_operand(2) && is_operand(3) => words.insert(2, "--user".into()),
-        "group" | "groups" if ["add", "remove"].contains(&word(2)) && is_operand(3) && is_operand(4) => {
-            words[2].push("-member")
-        }
-        "up" | "down" | "ping" | "nc" | "connect" => words.insert(1, "client".into()),
+        "up" | "down" => words.insert(1, "client".into()),
         "--json" => words[1..].rotate_left(1),
         "doctor" => words.insert(1, "cluster".into()),
         "bugreport" => drop(words.splice(1..2, ["client".into(), "diag".into()])),

@@ -80,8 +80,6 @@ fn other_spellings_mean_the_same() {
         ("audit tail --follow", "logs -f"),
         ("client diag", "bugreport"),
         ("explain --user ann wiki", "explain ann wiki"),
-        ("group add-member sales ann", "group add sales ann"),
-        ("group remove-member sales ann", "group remove sales ann"),
         ("app delete wiki", "app rm wiki --yes"),
         ("connector check --config /etc/selvedge/connector.toml", "connector check"),
         ("cluster doctor --config /etc/selvedge/broker.toml", "doctor"),

@@ -57,7 +57,7 @@ pub enum Command {
         streams: bool,
     },
     /// Search the audit log by user, application, verdict and time
-    #[command(aliases = ["search", "list", "ls", "log"])]
+    #[command(aliases = ["list", "ls"])]
     Query(query::Query),
     /// Show sessions, denials, failures and set-up time over a day, a week or a month
     Activity(activity::Args),

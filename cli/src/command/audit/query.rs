@@ -42,7 +42,7 @@ pub struct Query {
     #[arg(long, short = 'n')]
     limit: Option<usize>,
     /// Output format: `text`, `json`, or `csv` to export all matching records, newest first
-    #[arg(short, long, alias = "format", value_name = "FORMAT")]
+    #[arg(short, long, value_name = "FORMAT")]
     #[arg(value_parser = ["text", "table", "json", "csv"], hide_possible_values = true)]
     output: Option<String>,
 }

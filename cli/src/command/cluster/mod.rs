@@ -102,7 +102,6 @@ pub enum Command {
         to: Option<String>,
     },
     /// Finalise an upgrade once every broker runs the new build; you cannot downgrade afterwards
-    #[command(alias = "finalize")]
     #[command(arg = output::json_flag())]
     Finalise {
         /// Do not write a backup first

@@ -56,7 +56,7 @@ pub struct Enrol {
     #[arg(long, value_name = "HOST:PORT")]
     web: Option<String>,
     /// A join token, or only its `secret`; `-` reads it from standard input
-    #[arg(long, alias = "token", env = "SELVEDGE_ENROL_SECRET", hide_env_values = true)]
+    #[arg(long, env = "SELVEDGE_ENROL_SECRET", hide_env_values = true)]
     secret: String,
     /// Name for this machine (default: its host name)
     #[arg(long)]

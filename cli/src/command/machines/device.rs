@@ -26,7 +26,7 @@ pub enum Command {
         #[arg(long, value_name = "DAYS")]
         unseen_days: Option<u32>,
         /// Only devices that wait for approval
-        #[arg(long, alias = "pending")]
+        #[arg(long)]
         unapproved: bool,
     },
     /// Show a device

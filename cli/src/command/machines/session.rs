@@ -29,7 +29,7 @@ pub enum Command {
     Show(Show),
     /// Close a session, or all sessions of a user; to prevent new ones, disable the user or device, or change the policies
     #[command(group = clap::ArgGroup::new("which").required(true).args(["session", "user"]))]
-    #[command(aliases = ["delete", "revoke", "kill", "terminate", "end"])]
+    #[command(alias = "delete")]
     #[command(arg = output::json_flag())]
     Close {
         /// ID of the session, from `selvedge session list`

@@ -29,7 +29,7 @@ pub enum Command {
         #[arg(long, value_name = "GROUP", conflicts_with_all = ["name", "group", "display_name", "expires", "owner"])]
         members_of: Option<String>,
         /// A group, which is created if it is missing; may be repeated
-        #[arg(long, alias = "groups", value_delimiter = ',')]
+        #[arg(long, value_delimiter = ',')]
         group: Vec<String>,
         /// Full name
         #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
@@ -78,7 +78,6 @@ pub enum Command {
     /// Make a local user an owner; they keep their passkeys and password, and must sign in again
     ///
     /// First ask them whether they sign in to the account themselves: whoever invited them could have accepted the invitation.
-    #[command(alias = "promote")]
     Owner {
         #[command(flatten)]
         which: Which,

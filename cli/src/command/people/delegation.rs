@@ -40,7 +40,7 @@ pub struct Settings {
     /// Name of the delegation
     name: String,
     /// A user who is a team lead; may be repeated
-    #[arg(long, alias = "user", value_name = "USER")]
+    #[arg(long, value_name = "USER")]
     lead: Vec<String>,
     /// A group whose members are team leads; may be repeated
     #[arg(long, value_name = "GROUP")]
@@ -52,7 +52,7 @@ pub struct Settings {
     #[arg(long, value_name = "CIDR", value_delimiter = ',')]
     network: Vec<String>,
     /// A connector group that the applications may use; may be repeated (default: the only one)
-    #[arg(long, alias = "connector-group", value_name = "GROUP")]
+    #[arg(long, value_name = "GROUP")]
     connectors: Vec<String>,
     /// The application group (default: the name of the delegation)
     #[arg(long, value_name = "GROUP")]

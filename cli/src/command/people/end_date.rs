@@ -16,7 +16,7 @@ pub enum Command {
     /// Set or remove the end date of a user, or of their membership of a group
     Expire {
         /// The last day in UTC (2030-03-31), a time (2030-03-31T18:00:00+02:00), or `never`
-        #[arg(long, alias = "expires", value_name = "DATE")]
+        #[arg(long, value_name = "DATE")]
         at: String,
         /// End only the membership of this local group
         #[arg(long)]

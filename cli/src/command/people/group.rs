@@ -22,14 +22,13 @@ pub enum Command {
     /// List groups
     List(Filter),
     /// Show a group and its members
-    #[command(alias = "members")]
     Show(Show),
     /// Create a local group
     Create {
         /// Name of the group
         name: String,
         /// A member; may be repeated
-        #[arg(long, alias = "member", value_delimiter = ',')]
+        #[arg(long, value_delimiter = ',')]
         user: Vec<String>,
         #[command(flatten)]
         change: object::Change,
@@ -43,10 +42,8 @@ pub enum Command {
     /// Delete a local group
     Delete(lifecycle::Delete),
     /// Add a user to a local group
-    #[command(alias = "add-user")]
     AddMember(Member),
     /// Remove a user from a local group
-    #[command(alias = "remove-user")]
     RemoveMember(Member),
     /// Give the members of a group an administrator role
     #[command(arg = output::json_flag())]

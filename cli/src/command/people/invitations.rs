@@ -31,7 +31,7 @@ pub enum Command {
         /// E-mail addresses, or CSV with the column `Email` or `User name`, and optionally `Name`, `Groups` and `End date`; `-` reads standard input
         file: PathBuf,
         /// A group for all of them, which is created if it is missing; may be repeated
-        #[arg(long, alias = "groups", value_delimiter = ',')]
+        #[arg(long, value_delimiter = ',')]
         group: Vec<String>,
         /// Read a column as email, user_name, name, first_name, last_name, groups, end_date, account_expiry, status, disabled or ignored; may be repeated
         #[arg(long, value_name = "TITLE=MEANING")]
@@ -40,13 +40,12 @@ pub enum Command {
         delivery: Delivery,
     },
     /// Replace the invitations of users who have not accepted
-    #[command(alias = "reinvite")]
     Resend {
         /// Names or IDs
         #[arg(required_unless_present_any = ["all", "unsent"], value_name = "NAME")]
         names: Vec<String>,
         /// Everybody in `user list --pending`
-        #[arg(long, alias = "pending", conflicts_with = "names")]
+        #[arg(long, conflicts_with = "names")]
         all: bool,
         /// Everybody whose invitation mail is waiting, was lost or was rejected
         #[arg(long, conflicts_with_all = ["names", "all"])]

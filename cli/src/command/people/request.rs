@@ -23,7 +23,7 @@ pub enum Request {
     #[command(arg = output::json_flag())]
     List {
         /// Only pending requests
-        #[arg(long, alias = "pending")]
+        #[arg(long)]
         open: bool,
     },
     /// As an administrator or team lead, list the applications that you can request; other users run `selvedge client apps`
@@ -45,7 +45,6 @@ pub enum Request {
         how: How,
     },
     /// Deny a request, or revoke an approval
-    #[command(aliases = ["reject", "revoke"])]
     Deny {
         #[arg(value_name = "REQUEST", help = WHICH)]
         id: String,
@@ -58,7 +57,7 @@ pub enum Request {
 #[command(arg = output::json_flag())]
 pub struct How {
     /// Comment for the requester
-    #[arg(long, alias = "reason", value_name = "TEXT", default_value = "", hide_default_value = true)]
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     comment: String,
     /// Wait until the change is `committed` by a majority or `enforced` by every broker
     #[arg(long, value_enum, default_value_t, hide_possible_values = true)]

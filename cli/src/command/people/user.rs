@@ -28,14 +28,12 @@ pub enum Command {
     #[command(flatten)]
     EndDates(super::end_date::Command),
     /// Disable a user and close their sessions, even if their directory lists them as active
-    #[command(aliases = ["suspend", "lock"])]
     Disable(Several),
     /// Enable a user who was disabled with `user disable`
     Enable(Several),
     /// List where a user is signed in, with their portal tokens, codes and invitations
     Logins(Show),
     /// Sign a user out everywhere: ends everything that `user logins` lists, and closes their sessions
-    #[command(alias = "logout")]
     SignOut(Several),
 }
 
@@ -47,7 +45,7 @@ pub struct Selection {
     #[arg(long)]
     group: Option<String>,
     /// Only users who have not accepted their invitation
-    #[arg(long, alias = "invited")]
+    #[arg(long)]
     pending: bool,
     /// Only users who are `active`, `pending`, or `blocked` (disabled, expired or quarantined)
     #[arg(long, value_parser = ["active", "pending", "blocked"], hide_possible_values = true)]

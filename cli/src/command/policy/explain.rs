@@ -45,7 +45,7 @@ struct Asked {
     #[arg(long, value_name = "GROUP", conflicts_with_all = ["browser", "with_token", "anonymous"])]
     exit: Option<String>,
     /// The same as TARGET
-    #[arg(long, aliases = ["app", "target"])]
+    #[arg(long)]
     host: Option<String>,
     /// Port, if the target has none
     #[arg(long)]

@@ -56,7 +56,7 @@ pub enum Policy {
         #[command(flatten)]
         files: Files,
         /// Simulate finalising the upgrade
-        #[arg(long, alias = "finalise", conflicts_with = "prune")]
+        #[arg(long, conflicts_with = "prune")]
         raise_version: bool,
         /// Also delete every object that is missing from the files
         #[arg(long)]

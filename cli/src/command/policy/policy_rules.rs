@@ -20,10 +20,10 @@ pub struct Create {
     #[arg(long, required = true)]
     app: Vec<String>,
     /// Allow this group; may be repeated
-    #[arg(long, alias = "group", value_name = "GROUP", group = "who")]
+    #[arg(long, value_name = "GROUP", group = "who")]
     allow: Vec<String>,
     /// Allow this user; may be repeated
-    #[arg(long, alias = "allow-user", group = "who")]
+    #[arg(long, group = "who")]
     user: Vec<String>,
     /// Deny this group, whatever other policies allow; may be repeated
     #[arg(long, value_name = "GROUP", group = "who", conflicts_with_all = ["allow", "user"])]
@@ -71,7 +71,7 @@ pub struct Allow {
 #[derive(Debug, clap::Args)]
 pub struct Accounts {
     /// An account on an application with a credential: a login name, a database role, or a group for Kubernetes; may be repeated
-    #[arg(long, alias = "accounts", value_delimiter = ',')]
+    #[arg(long, value_delimiter = ',')]
     account: Vec<String>,
     /// With `--account`: allow SSH to forward ports, agents and X11
     #[arg(long, requires = "account")]

@@ -48,7 +48,7 @@ pub struct Enable {
     #[arg(long = "application", value_name = "NAME", num_args = 1.., group = "coverage")]
     applications: Vec<String>,
     /// Application group that phones may reach; can be repeated
-    #[arg(long = "application-group", alias = "app-group", value_name = "NAME", num_args = 1.., group = "coverage")]
+    #[arg(long = "application-group", value_name = "NAME", num_args = 1.., group = "coverage")]
     application_groups: Vec<String>,
     /// Cover all applications, including future ones
     #[arg(long, group = "coverage", conflicts_with_all = ["applications", "application_groups"])]

@@ -51,7 +51,6 @@ enum Command {
         skip: Vec<String>,
     },
     /// Remove the target, so that no more machines update
-    #[command(aliases = ["stop", "cancel"])]
     Off(Groups),
     /// Install a downloaded update on this machine; run by systemd
     #[command(hide = true)]
@@ -76,7 +75,7 @@ struct Start {
     #[arg(long, value_name = "URL")]
     from: Option<String>,
     /// Update brokers without writing a backup first
-    #[arg(long, alias = "no-backup")]
+    #[arg(long)]
     without_backup: bool,
     /// Return as soon as the target is set
     #[arg(long)]
@@ -92,7 +91,7 @@ struct Set {
     #[arg(long, group = "settings")]
     window: Option<String>,
     /// A machine that updates first (repeatable), a number of machines, or `none`
-    #[arg(long, alias = "canaries", value_name = "MACHINE", group = "settings")]
+    #[arg(long, value_name = "MACHINE", group = "settings")]
     canary: Vec<String>,
     /// How long the canaries must stay healthy before the other machines follow; initially 10m
     #[arg(long, value_name = "DURATION", value_parser = duration::parse, group = "settings")]

@@ -43,13 +43,13 @@ pub struct Create {
     #[arg(value_name = "URL|HOST:PORTS", num_args = 1..=2, required_unless_present_any = ["host", "exit"])]
     target: Vec<String>,
     /// The URL or host, as an option
-    #[arg(long, aliases = ["url", "uri", "target", "address"])]
+    #[arg(long)]
     host: Option<String>,
     /// Ports, if the host is given without them
-    #[arg(long, alias = "ports")]
+    #[arg(long)]
     port: Option<String>,
     /// A group that may use it; may be repeated
-    #[arg(long, alias = "group", value_name = "GROUP")]
+    #[arg(long, value_name = "GROUP")]
     allow: Vec<String>,
     /// A user who may use it; may be repeated
     #[arg(long)]
@@ -58,7 +58,7 @@ pub struct Create {
     #[arg(long)]
     name: Option<String>,
     /// Connector group that reaches it; may be repeated (default: the only one)
-    #[arg(long, aliases = ["connector", "connector-group"], value_name = "GROUP")]
+    #[arg(long, value_name = "GROUP")]
     connectors: Vec<String>,
     /// Application group to put it in (default for a team lead: their only one)
     #[arg(long, value_name = "GROUP")]

@@ -35,7 +35,6 @@ pub enum Command {
     /// Allow groups or users to reach an application, with a new policy
     Allow(policy_rules::Allow),
     /// Change an application's hosts, ports, connector groups or routing; each option replaces its list
-    #[command(aliases = ["update", "edit"])]
     Set(set::Set),
     /// Print what an SSH, Kubernetes or PostgreSQL server needs in order to sign users in without keys or passwords
     ServerConfig(server_config::ServerConfig),

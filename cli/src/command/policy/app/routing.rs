@@ -10,7 +10,7 @@ pub(super) const OPTIONS: [&str; 7] =
 #[derive(Debug, clap::Args)]
 pub(super) struct Routing {
     /// Health check; `tcp` only opens a connection
-    #[arg(long, alias = "health-check", value_name = "PROTOCOL")]
+    #[arg(long, value_name = "PROTOCOL")]
     check: Option<Protocol>,
     /// Path that an HTTP check requests (default: /)
     #[arg(long, value_name = "PATH")]
@@ -25,7 +25,7 @@ pub(super) struct Routing {
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     balance: Option<bool>,
     /// Share of users for each connector group, such as `dc=90,cloud=10`; '' removes the weights
-    #[arg(long, alias = "weights", value_name = "GROUP=WEIGHT", value_delimiter = ',')]
+    #[arg(long, value_name = "GROUP=WEIGHT", value_delimiter = ',')]
     weight: Vec<String>,
     /// Keep it reachable without a quorum for this long, such as `8h`, or `off`; revocations can take as long
     #[arg(long, value_name = "DURATION")]

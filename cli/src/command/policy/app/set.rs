@@ -28,13 +28,13 @@ pub struct Set {
     #[arg(long, group = "what", value_delimiter = ',', value_parser = host)]
     host: Vec<Host>,
     /// TCP ports or ranges; '' removes them
-    #[arg(long, aliases = ["ports", "tcp"], group = "what", value_delimiter = ',')]
+    #[arg(long, group = "what", value_delimiter = ',')]
     port: Vec<String>,
     /// UDP ports or ranges; '' removes them
     #[arg(long, group = "what", value_name = "PORT", value_delimiter = ',')]
     udp_port: Vec<String>,
     /// Connector group that reaches it; may be repeated
-    #[arg(long, aliases = ["connector", "connector-group"], group = "what", value_name = "GROUP")]
+    #[arg(long, group = "what", value_name = "GROUP")]
     connectors: Vec<String>,
     /// Sign users in to it without keys or passwords: `ssh`, `kubernetes`, `postgres` or `none`
     #[arg(long, group = "what", value_name = "KIND", value_parser = command::cluster::server_keys::kind)]
