@@ -249,7 +249,7 @@ def check_commands(binary, where, text):
         for word in command.split():
             if word.startswith("-") or (path and "\nCommands:\n" not in help_text(binary, *path)):
                 break
-            # Asks the binary, because help omits older spellings that still work.
+            # Asks the binary, because help omits synonyms.
             if not help_text(binary, *path, word):
                 expect(False, where, f"`selvedge {' '.join([*path, word])}` is not a command")
                 command = ""

@@ -76,9 +76,9 @@ fn a_session_ends_when_its_user_is_disabled_or_leaves_the_group_or_a_policy_forb
         assert!(listed.contains(name), "{name}: {listed}");
     }
     let id = listed.lines().last().and_then(|line| line.split(' ').next()).expect("a session");
-    assert!(shop.deployment.ok(&["session", "cut", id]).contains("of ann@test.example to shop.internal"));
+    assert!(shop.deployment.ok(&["session", "close", id]).contains("of ann@test.example to shop.internal"));
     assert!(is_cut(&mut live), "closed by an administrator");
-    wait("the session to end", || shop.deployment.run(&["session", "cut", id]).status.code() == Some(2));
+    wait("the session to end", || shop.deployment.run(&["session", "close", id]).status.code() == Some(2));
     shop.deployment.record("session.close", |record| record["why"] == "closed_by_admin");
     let audit = shop.deployment.ok(&["audit", "show"]);
     let cut = audit.lines().find(|line| line.contains("terminated session")).expect("a record");

@@ -48,7 +48,7 @@ fn mail_is_sent_only_to_a_verified_server_and_its_password_follows_it_nowhere_el
     let shown = deployment.says("get -o yaml");
     assert!(shown.contains("sealed: true") && !shown.contains("hunter2"), "{shown}");
     assert!(deployment.apply(&shown).status.success());
-    assert!(!deployment.get("objects").to_string().contains("Channel"), "released CLIs could not read it");
+    assert!(!deployment.get("objects").to_string().contains("Channel"), "it is listed only with `all_kinds`");
 
     let moved = said(&deployment.apply(&shown.replace(&implicit.address.to_string(), &plain.address.to_string())));
     assert!(moved.contains("enter `password` again"), "{moved}");

@@ -64,7 +64,7 @@ fn a_request_for_access_reaches_its_owners_and_is_answered_for_a_while() {
     shop.deployment.ok(&["request", "approve", &id, "--wait", "enforced"]);
     let listener = shop.listener(&client);
     let mut session = selvedge_e2e::shop::session(listener);
-    shop.deployment.ok(&["request", "refuse", &id, "--comment", "closed", "--wait", "enforced"]);
+    shop.deployment.ok(&["request", "deny", &id, "--comment", "closed", "--wait", "enforced"]);
     assert!(selvedge_e2e::shop::is_cut(&mut session), "the session goes on");
     let refused = shop.nc(&client, "shop.internal", port).1;
     assert!(refused.contains("revoked your access (closed)"), "{refused}");

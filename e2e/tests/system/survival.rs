@@ -113,7 +113,7 @@ fn a_paused_session_is_listed_and_whatever_ends_it_meanwhile_ends_it_for_good() 
     drop(live);
 
     let held = paused();
-    shop.deployment.ok(&["session", "cut", "--user", "ann@test.example"]);
+    shop.deployment.ok(&["session", "close", "--user", "ann@test.example"]);
     ends(held, "closed_by_admin");
 
     let held = paused();
@@ -155,7 +155,7 @@ fn a_cut_holds_although_neither_end_has_heard_of_it_and_its_broker_has_restarted
     let mut live = session(shop.listener_via("listener", &ann, &[("b1", line.address)]));
     only_session(&shop.deployment, false);
     line.unplug();
-    assert!(shop.deployment.ok(&["session", "cut", "--user", "ann@test.example"]).starts_with("closed"));
+    assert!(shop.deployment.ok(&["session", "close", "--user", "ann@test.example"]).starts_with("closed"));
     shop.deployment.kill_broker(0);
     shop.deployment.start_broker(0);
     live.write_all(b"late\n").unwrap();
