@@ -36,7 +36,7 @@ impl Holder {
         Self { subject, name, key_sha256, authority, knows, not_after_ms }
     }
 
-    /// Returns true if it has not shown that its build can learn a new authority. Brokers at rules version 4 all can.
+    /// Returns true if it has not shown that its build can learn a new authority. Every broker can.
     pub fn needs_upgrade(&self) -> bool {
         self.knows.is_none() && self.subject.kind() != EnrolKind::Broker
     }

@@ -1,7 +1,11 @@
 use super::*;
 use crate::limits::Limit;
+use crate::migrate::stored_command;
 use crate::rows::{Browser, ClaimValues, DeviceFacts, Inventory, KeyShare, Sealed, Secret, SecretScope};
 use crate::spec::{self, Kind, Object};
+
+const GOLDEN_1: &str = include_str!("../../tests/golden/commands-version-1.txt");
+const GOLDEN_2: &str = include_str!("../../tests/golden/commands-version-2.txt");
 
 /// One command of each kind that version 1 has, with every field set.
 fn samples() -> Vec<Body> {
@@ -239,7 +243,6 @@ fn samples_of_version_2() -> Vec<Body> {
         Body::PublishSigningKey(PublishSigningKey { portal: id(22), key: vec![4; 65] }),
         Body::LogOutBrowser(LogOut { login: id(24), refused: false }),
     ]);
-    // The first command is always stored in the layout of the version that it names.
     if let Body::InitCluster(init) = &mut samples[0] {
         init.version = 2;
     }
@@ -265,37 +268,37 @@ fn every_kind_of_command_is_in_both_lists_of_tags() {
 }
 
 #[test]
-fn version_1_commands_match_the_bytes_that_released_brokers_write_and_read() {
-    check_golden(1, samples(), include_str!("../../tests/golden/commands-version-1.txt"));
-}
-
-#[test]
-fn version_2_commands_match_the_bytes_that_released_brokers_write_and_read() {
-    check_golden(2, samples_of_version_2(), include_str!("../../tests/golden/commands-version-2.txt"));
-}
-
-fn check_golden(version: u32, samples: Vec<Body>, golden: &str) {
-    assert_eq!(golden.lines().count(), samples.len());
-    for (line, body) in golden.lines().zip(samples) {
-        let (bytes, command) = (hex(line), command(body));
-        assert_eq!(Command::decode(&bytes), Ok(command.clone()));
-        assert_eq!(command.encode(version), Ok(bytes), "{command:?}");
+fn the_commands_of_version_1_are_read_from_logs_but_not_from_peers() {
+    assert_eq!(GOLDEN_1.lines().count(), samples().len());
+    for (bytes, body) in GOLDEN_1.lines().map(hex).zip(samples()) {
+        assert_eq!(stored_command(&bytes), Ok(command(body)));
+        assert_eq!(Command::decode(&bytes), Err(DecodeError::Layout(2)));
     }
 }
 
 #[test]
-fn bytes_that_released_brokers_reject_or_cannot_read_are_handled_the_same() {
-    let mut bytes = command(Body::RevokeToken(RevokeToken { id: Id::new(1, 5) })).encode(1).unwrap();
+fn commands_match_the_bytes_that_released_brokers_write_and_read() {
+    assert_eq!(GOLDEN_2.lines().count(), samples_of_version_2().len());
+    for (bytes, body) in GOLDEN_2.lines().map(hex).zip(samples_of_version_2()) {
+        let command = command(body);
+        assert_eq!(stored_command(&bytes), Ok(command.clone()));
+        assert_eq!(command.encode(), bytes, "{command:?}");
+    }
+}
+
+#[test]
+fn bytes_that_version_1_rejected_or_could_not_read_are_handled_the_same() {
+    let mut revoke_token = hex(GOLDEN_1.lines().nth(10).unwrap());
     // Layout, actor and proposer precede the class.
-    assert_eq!(bytes[9], 2);
-    bytes[9] = 3;
-    assert_eq!(Command::decode(&bytes).unwrap().body, Body::Misnamed(()));
-    let set = SetLimit { limit: Limit::KeyLifeMs as i32, value: 1 };
-    let mut bytes = command(Body::SetLimit(set)).encode(1).unwrap();
-    let limit = bytes.len() - 2;
-    assert_eq!(bytes[limit], 5);
-    bytes[limit] = 6;
-    assert_eq!(Command::decode(&bytes), Err(DecodeError::Malformed), "version 1 has six limits");
+    assert_eq!(revoke_token[9], 2);
+    revoke_token[9] = 3;
+    assert_eq!(stored_command(&revoke_token).unwrap().body, Body::Misnamed(()));
+    let mut set_limit = hex(GOLDEN_1.lines().last().unwrap());
+    // The value 1,000 takes three bytes.
+    let limit = set_limit.len() - 4;
+    assert_eq!(set_limit[limit], 5);
+    set_limit[limit] = 6;
+    assert_eq!(stored_command(&set_limit), Err(DecodeError::Malformed), "version 1 has six limits");
 }
 
 fn hex(line: &str) -> Vec<u8> {
@@ -306,32 +309,13 @@ fn hex(line: &str) -> Vec<u8> {
 fn every_command_survives_a_round_trip() {
     for body in samples() {
         let command = command(body);
-        assert_eq!(Command::decode(&command.encode(VERSION).unwrap()), Ok(command));
-    }
-}
-
-#[test]
-fn commands_that_version_1_lacks_cannot_be_encoded_until_a_later_version_is_in_force() {
-    let kind = Body::PutSealingKey(PutSealingKey { public_key: vec![1; 32] });
-    let value = Sealed { scope: SecretScope::Brokers as i32, key: 1, bytes: vec![1] };
-    let mut put =
-        ApplyPut::new(Object::Zone(spec::Zone { name: "corp.test".to_owned(), pass: false, search: false }), None);
-    put.secrets.push(SealedField { field: "token".to_owned(), value });
-    let field = Body::Apply(Apply { puts: vec![put], ..Apply::default() });
-    let segment = spec::Segment { health_checks: spec::HealthChecks::Never as i32, ..spec::Segment::default() };
-    let puts = vec![ApplyPut::new(Object::Segment(segment), None)];
-    let nested = Body::Apply(Apply { puts, ..Apply::default() });
-    for body in [kind, field, nested] {
-        let command = command(body);
-        assert_eq!(command.body.since_version(), 2);
-        assert_eq!(command.encode(1), Err(NotInForce(2)));
-        assert!(command.encode(2).is_ok());
+        assert_eq!(Command::decode(&command.encode()), Ok(command));
     }
 }
 
 #[test]
 fn an_unknown_field_or_kind_is_rejected_and_never_dropped() {
-    let known = command(Body::RevokeToken(RevokeToken { id: Id::new(1, 5) })).encode(VERSION).unwrap();
+    let known = command(Body::RevokeToken(RevokeToken { id: Id::new(1, 5) })).encode();
     // Field 2000, an integer: first in the command itself, then in place of its kind.
     let unknown = [0x80, 0x7d, 1];
     assert_eq!(Command::decode(&[&known[..], &unknown].concat()), Err(DecodeError::Unknown));
@@ -347,19 +331,17 @@ fn an_unknown_field_or_kind_is_rejected_and_never_dropped() {
 
 #[test]
 fn a_command_of_maximum_size_with_the_smallest_parts_can_be_decoded() {
-    for (version, part_bytes) in [(1, 1), (VERSION, 2)] {
-        let segment = spec::Segment {
-            name: "s".to_owned(),
-            hosts: vec![String::new(); COMMAND_BYTES_MAX / part_bytes - 100],
-            ..spec::Segment::default()
-        };
-        let put = ApplyPut::new(Object::Segment(segment), None);
-        let apply = Apply { puts: vec![put], ..Apply::default() };
-        let command = Command::new(Actor::token(Id::new(1, 7), 1), 1, None, Body::Apply(apply));
-        let bytes = command.encode(version).unwrap();
-        assert!(bytes.len() <= COMMAND_BYTES_MAX && bytes.len() > COMMAND_BYTES_MAX - 200);
-        assert!(Command::decode(&bytes).unwrap() == command);
-    }
+    let segment = spec::Segment {
+        name: "s".to_owned(),
+        hosts: vec![String::new(); COMMAND_BYTES_MAX / 2 - 100],
+        ..spec::Segment::default()
+    };
+    let put = ApplyPut::new(Object::Segment(segment), None);
+    let apply = Apply { puts: vec![put], ..Apply::default() };
+    let command = Command::new(Actor::token(Id::new(1, 7), 1), 1, None, Body::Apply(apply));
+    let bytes = command.encode();
+    assert!(bytes.len() <= COMMAND_BYTES_MAX && bytes.len() > COMMAND_BYTES_MAX - 200);
+    assert!(Command::decode(&bytes).unwrap() == command);
 }
 
 /// prost does not check this, and a command that is missing there stops every broker.

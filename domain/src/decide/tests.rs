@@ -467,3 +467,31 @@ fn the_deadline_of_a_drain_survives_a_new_registration() {
     replica.done(owner, drain(false, 0));
     assert_eq!(row(&replica), (false, 0));
 }
+
+#[test]
+fn a_cluster_starts_at_a_version_that_this_build_runs() {
+    use super::{VERSION, VERSION_MIN};
+    use crate::command::InitCluster;
+
+    let init = |version| InitCluster { version, ..crate::testing::init() };
+    for (named, started) in [(0, VERSION_MIN), (5, VERSION_MIN), (VERSION_MIN, VERSION_MIN), (VERSION, VERSION)] {
+        assert_eq!(Replica::initialised(init(named), 1).state.version(), started);
+    }
+    let too_new = crate::Command::new(Actor::BOOTSTRAP, 1, None, Body::InitCluster(init(VERSION + 1)));
+    assert_eq!(crate::State::default().check(1, &too_new).unwrap_err().code, RejectedCode::Invalid);
+}
+
+#[cfg(feature = "next")]
+#[test]
+fn a_new_kind_of_command_waits_until_the_upgrade_is_finalised() {
+    use crate::command::{InitCluster, RaiseMinVersion, RenameToken};
+    use crate::testing::{NODE, broker, init};
+
+    let mut replica = Replica::initialised(InitCluster { version: super::VERSION_MIN, ..init() }, 1);
+    replica.done(Actor::BOOTSTRAP, broker(NODE));
+    let owner = replica.owner();
+    let rename = Body::RenameToken(RenameToken { id: owner.id.unwrap(), name: "root".into() });
+    assert_eq!(replica.refused(owner.clone(), rename.clone()), RejectedCode::Conflict);
+    replica.done(owner.clone(), Body::RaiseMinVersion(RaiseMinVersion { version: super::VERSION }));
+    replica.done(owner, rename);
+}

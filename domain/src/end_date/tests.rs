@@ -151,18 +151,6 @@ fn a_member_who_is_added_before_their_expiry_is_recorded_stays() {
 }
 
 #[test]
-fn a_user_with_an_end_date_does_not_return_with_a_backup_of_the_last_release() {
-    for (expires_ms, is_enabled) in [(END_MS, false), (2 * END_MS, false), (0, true)] {
-        let mut replica = Replica::of_version(3);
-        let ann = replica.user("ann");
-        replica.now_ms = END_MS;
-        let end_dates = vec![Saved { id: ann, group: None, expires_ms }];
-        restore(&mut replica, Beyond { end_dates, ..Beyond::default() });
-        assert_eq!(replica.state.by_id::<User>(ann).unwrap().is_enabled(), is_enabled);
-    }
-}
-
-#[test]
 fn a_leavers_token_removes_a_lead_but_does_not_extend_them() {
     for is_local in [false, true] {
         let (mut replica, _) = company(is_local);

@@ -29,7 +29,7 @@ fn granted_replica() -> (Replica, Id) {
 }
 
 #[test]
-fn the_setting_is_bounded_and_needs_version_5() {
+fn the_setting_is_bounded() {
     let (mut replica, _) = granted_replica();
     assert_eq!(applications(&replica.state)[0].spec(&replica.state).offline_for, "1h");
     replica.done(replica.owner(), segment("ssh", "offline_for: 7d"));
@@ -38,7 +38,6 @@ fn the_setting_is_bounded_and_needs_version_5() {
         let body = segment("ssh", &format!("offline_for: '{period}',{more}"));
         assert_eq!(replica.refused(replica.owner(), body), RejectedCode::Invalid, "{wrong}");
     }
-    assert!(objects("{kind: Segment, name: a, offline_for: 1h}")[0].object.as_ref().unwrap().needs_version_5());
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::command::{Actor, ApplyPut, Body, ChangeGroup, GroupFields, RaiseMinVersion};
+use crate::command::{Actor, ApplyPut, Body, ChangeGroup, GroupFields};
 use crate::name::Host;
 use crate::rows::{Transport, User};
 use crate::segment::SegmentIndex;
@@ -15,7 +15,7 @@ const PROD: &str = "{kind: Segment, name: prod, hosts: ['*.prod.internal'], netw
 ---
 {kind: Segment, name: db, hosts: [db.prod.internal], networks: [10.1.2.0/24], tcp: ['443', '5432'], connector_groups: [g]}";
 
-/// A cluster under the second rules, with `crm`, the user `ann`, a permit for everybody, and these objects.
+/// A cluster with `crm`, the user `ann`, a permit for everybody, and these objects.
 struct Cluster {
     replica: Replica,
     ann: Id,
@@ -29,11 +29,6 @@ impl Cluster {
         puts.extend([CRM, EVERYBODY].iter().chain(objects).flat_map(|text| testing::objects(text)));
         replica.done(replica.owner(), testing::apply(puts));
         Self { replica, ann }
-    }
-
-    fn raised(mut self) -> Self {
-        self.replica.done(self.replica.owner(), Body::RaiseMinVersion(RaiseMinVersion { version: 3 }));
-        self
     }
 
     fn apply(&mut self, text: &str) {
@@ -70,12 +65,11 @@ fn teams(value: &str) -> Context {
     Context { claims: [("teams".to_owned(), vec![value.to_owned()])].into(), ..Context::default() }
 }
 
-/// Checks that a request gets past these objects under the second rules, and no longer under the third.
+/// Checks that these objects deny a request that is allowed without them.
 #[track_caller]
 fn closes(objects: &[&str], target: &str, context: &Context) -> Cluster {
+    assert!(Cluster::new(&[]).allows(target, context), "denied without {objects:?}");
     let cluster = Cluster::new(objects);
-    assert!(cluster.allows(target, context), "denied before the version is raised: {objects:?}");
-    let cluster = cluster.raised();
     assert!(!cluster.allows(target, context), "still allowed: {objects:?}");
     cluster
 }
@@ -118,7 +112,7 @@ fn a_deny_applies_if_its_fact_is_unknown_but_not_if_it_is_absent() {
 
 #[test]
 fn an_exception_from_a_permit_applies_if_its_fact_is_unknown() {
-    let mut cluster = Cluster::new(&[]).raised();
+    let mut cluster = Cluster::new(&[]);
     cluster.apply("{kind: Policy, name: all, allow: {users: [ann], unless: {attributes: {teams: [contractors]}}}}");
     assert!(!cluster.allows("crm.internal:443", &unknown(Fact::Attribute("teams".into()))));
     assert_eq!(cluster.explain("crm.internal:443", &Context::default()).absent, ["teams"]);
@@ -137,8 +131,7 @@ fn case_gets_nobody_past_a_deny_and_nobody_a_permit() {
 
 #[test]
 fn a_qualified_or_renamed_group_is_denied_but_not_permitted_by_its_plain_name() {
-    let mut cluster = Cluster::new(&[]).raised();
-    cluster.replica.done(cluster.replica.owner(), Body::RaiseMinVersion(RaiseMinVersion { version: 4 }));
+    let mut cluster = Cluster::new(&[]);
     let policy =
         |clause: &str| format!("{{kind: Policy, name: no, deny: {{{clause}: {{attributes: {{groups: [temps]}}}}}}}}");
     let members = cluster.replica.state.rows::<User>().map(|user| user.id()).collect();
@@ -167,14 +160,13 @@ fn a_deny_covers_what_narrower_segments_take_from_it_on_its_own_ports() {
         r#"name: no, cedar: 'forbid(principal, action, resource) when { (resource in Segment::"prod") == (context.observed.port > 0) };'"#,
     ] {
         let mut cluster = Cluster::new(&[PROD]);
+        assert!(cluster.allows("db.prod.internal:443", &nobody));
         cluster.apply(&format!("{{kind: Policy, {rule}}}"));
-        assert!(cluster.allows("db.prod.internal:443", &nobody), "{rule}");
-        let cluster = cluster.raised();
         assert!(!cluster.allows("db.prod.internal:443", &nobody) && !cluster.allows("10.1.2.3:443", &nobody), "{rule}");
         assert!(cluster.allows("db.prod.internal:5432", &nobody), "{rule}");
     }
-    // A permit reaches no further than before.
-    let mut cluster = Cluster::new(&[PROD]).raised();
+    // A permit does not reach that far.
+    let mut cluster = Cluster::new(&[PROD]);
     cluster.apply("{kind: Policy, name: all, allow: {users: [ann], segments: [prod]}}");
     assert!(!cluster.allows("db.prod.internal:443", &nobody));
 }
@@ -191,20 +183,14 @@ fn a_denied_network_applies_to_the_address_that_a_name_resolves_to() {
 #[test]
 fn the_tests_of_policies_keep_their_results() {
     let deny = "{kind: Policy, name: no, deny: {when: {platform: [windows]}}, tests: [{user: ann, to: 'crm.internal:443', allowed: true}]}";
-    let cluster = Cluster::new(&[deny]).raised();
+    let cluster = Cluster::new(&[deny]);
     assert_eq!(check_expected(&cluster.replica.state, 1).met, 1);
 }
 
 #[test]
 fn each_way_around_a_deny_is_found_until_its_advice_is_followed() {
     let mut cluster = Cluster::new(&[PROD, "{kind: Policy, name: no, deny: {segments: [prod]}}"]);
-    assert_eq!(cluster.gaps(), [GapKind::Hidden]);
-    cluster.apply(&PROD.replacen("5432'],", "5432'], inclusive: true,", 1));
-    assert_eq!(cluster.gaps(), [GapKind::Hidden], "one inclusive segment closes nothing");
-    cluster.apply("{kind: Policy, name: no, deny: {segments: [prod, db]}}");
-    assert_eq!(cluster.gaps(), []);
-
-    let mut cluster = cluster.raised();
+    assert_eq!(cluster.gaps(), [], "a narrower segment is no way around");
     cluster.apply("{kind: Segment, name: vault, networks: [192.168.9.0/24], tcp: ['443'], connector_groups: [g]}");
     cluster.apply("{kind: Policy, name: no, deny: {segments: [crm, vault]}}");
     assert_eq!(cluster.gaps(), [GapKind::Address], "an unrelated network closes nothing");
@@ -226,7 +212,7 @@ fn each_way_around_a_deny_is_found_until_its_advice_is_followed() {
 
 #[test]
 fn a_step_up_asks_for_no_more_than_is_needed() {
-    let mut cluster = Cluster::new(&[PROD]).raised();
+    let mut cluster = Cluster::new(&[PROD]);
     cluster.apply(
         "{kind: Policy, name: all, allow: {users: [ann], segments: [crm], when: {login_method: [mfa]}}}
 ---
@@ -350,7 +336,7 @@ proptest! {
         values in proptest::collection::vec(any::<u16>(), 6),
         order in Just(facts()).prop_shuffle(),
     ) {
-        let mut cluster = Cluster::new(&[PROD]).raised();
+        let mut cluster = Cluster::new(&[PROD]);
         cluster.apply(&format!(
             "{{kind: Policy, name: all, cedar: 'permit(principal, action, resource) {} {{ {permit} }};'}}\n---\n\
              {{kind: Policy, name: no, cedar: 'forbid(principal, action, resource) {} {{ {forbid} }};'}}",

@@ -31,7 +31,7 @@ impl CaPhase {
     }
 }
 
-/// The cluster's CA: one row, which an issuer publishes once rules version 4 is in force.
+/// The cluster's CA: one row, which an issuer publishes.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Ca {
     /// Starts at 1, and is raised by each change except to the key shares.

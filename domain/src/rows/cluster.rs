@@ -19,7 +19,7 @@ pub struct Cluster {
     /// Trust anchors as `proto::identity::Anchors` encodes them.
     #[prost(bytes = "vec", tag = "3")]
     pub anchors: Vec<u8>,
-    /// Rules version in force; see `decide`.
+    /// Cluster version; see `migrate`.
     #[prost(uint32, tag = "4")]
     pub version: u32,
     /// Freshness lease, in milliseconds.
@@ -109,7 +109,7 @@ impl crate::State {
 /// The part of the [`Cluster`] that each command needs, decoded without the rest.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct ClusterStanding {
-    /// Rules version in force.
+    /// Cluster version.
     #[prost(uint32, tag = "4")]
     pub(crate) version: u32,
     /// When a rollback was detected, or 0.

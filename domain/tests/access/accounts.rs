@@ -72,9 +72,6 @@ fn mistakes_about_accounts_are_refused() {
         let error = policy::expand(&mut written).and_then(|()| policy::compile(&written)).unwrap_err().to_string();
         assert!(error.contains(why), "{error}");
     }
-    for line in [DB, DEPLOY] {
-        assert_eq!(testing::apply(testing::objects(line)).since_version(), 5, "{line}");
-    }
 }
 
 #[test]

@@ -36,20 +36,6 @@ fn a_deny_covers_a_renamed_user_and_whoever_takes_the_name() {
 }
 
 #[test]
-fn after_finalising_only_a_change_of_the_limit_shortens_older_codes() {
-    use selvedge_domain::rows::EnrolKey;
-
-    let kind = selvedge_domain::rows::EnrolKind::Device;
-    let start = [AddUser("ann", "", true), NewKey(kind, "local/ann"), LimitKeyLife(300), Finalise];
-    for (life_s, still_works) in [(300, true), (299, false)] {
-        let world = World::after(&[&start[..], &[LimitKeyLife(life_s), Wait(301)]].concat());
-        assert!(world.violations.is_empty() && world.refused.is_empty(), "{:?}", world.violations);
-        let state = &world.replica.state;
-        assert_eq!(state.rows::<EnrolKey>().any(|key| key.expires_ms > state.time_ms()), still_works);
-    }
-}
-
-#[test]
 fn enabling_a_user_whose_end_date_has_passed_makes_no_administrator() {
     let start = [AddUser("ann", "", true), Accept(0), SignIn("local/ann", Console, ""), ActAs(0), NewToken(Owner)];
     let leaving = [Disable("local/ann", true), EndDate("local/ann", None, 300), ActAs(3), Wait(300)];
@@ -69,13 +55,6 @@ fn a_deny_that_loses_its_directory_covers_every_directory() {
     for steps in cases {
         holds(0, &[&start[..], &[qualified], steps].concat());
     }
-}
-
-#[test]
-fn a_deny_whose_new_spelling_the_released_rules_ignored_follows_the_file_once_that_is_applied_again() {
-    let [qualified, bare] = ["demo/sales", "sales"].map(|name| Apply(Deny("two", Group(name))));
-    let start = [AddUser("ann", "", true), qualified, PushGroup("demo/sales", false), NewScimToken("local"), bare];
-    holds(0, &[&start[..], &[Finalise, PushGroup("local/sales", true), bare]].concat());
 }
 
 #[test]

@@ -41,20 +41,6 @@ pub enum Property {
     RestoresAdmitNobodyUnnamed,
 }
 
-impl Property {
-    /// The other properties need new verdicts, which wait until an upgrade is finalised.
-    pub fn holds_in_released_rules(self) -> bool {
-        matches!(
-            self,
-            Self::SessionsAreJudgedAgain
-                | Self::ReportsAgree
-                | Self::CredentialsAreListed
-                | Self::RecordsReplay
-                | Self::EffectsAreReported
-        )
-    }
-}
-
 #[derive(Default)]
 pub struct Checks {
     policies: PolicyIndex,

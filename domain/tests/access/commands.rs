@@ -31,9 +31,10 @@ commands! {
         AddUser ChangeUser AcceptInvitation Disable SetEndDate Expire
         CreateToken RevokeToken PutDirectory CreateEnrolKey RevokeEnrolKey Enrol Revoke DeleteRevoked RevokeMade
         LogIn LogOut LogOutBrowser ProviderLogout CreatePortalToken RevokePortalToken Join Leave RemoveEnded
-        ReportFacts RequestAccess AnswerAccess SignOutUser AdoptMade RaiseMinVersion ChangeCa;
+        ReportFacts RequestAccess AnswerAccess SignOutUser AdoptMade ChangeCa;
     others:
-        Misnamed InitCluster RecoverOwner RewindTime RegisterClient PutBroker RemoveBroker DrainBroker PutSettings Release
+        Misnamed InitCluster RaiseMinVersion RecoverOwner RewindTime RegisterClient PutBroker RemoveBroker DrainBroker
+        PutSettings Release
         Availability MoveCursors CompactJournal KeepJournal PutSealingKey AddSecretKey ShareSecretKey ResealSecrets
         RequestReadmission Readmit Retire RecoverFromTheft ChangeUpdates AdvanceUpdate
         CertificateIssued MoveConnector DeleteConnector AssignAddress ReportInventory SetMode ConfirmMode CutSessions

@@ -105,13 +105,6 @@ fn no_permit_that_an_earlier_release_could_store_opens_the_internet_to_users() {
 }
 
 #[test]
-fn exits_and_users_egress_wait_for_cluster_version_5() {
-    for line in [EXIT, "{kind: Policy, name: out, allow: {action: egress, users: [ann]}}"] {
-        assert_eq!(testing::apply(testing::objects(line)).since_version(), 5, "{line}");
-    }
-}
-
-#[test]
 fn an_exit_is_limited_and_denied_by_name_address_and_port() {
     let mut office = Office::new(&[EXIT, PERMIT]);
     let all = "news.example news.example=203.0.113.1 a.casino.example 203.0.113.1 198.51.100.7";

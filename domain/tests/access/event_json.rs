@@ -37,19 +37,22 @@ fn event_types_keep_their_released_json() {
 }
 
 #[test]
-fn members_are_stored_with_ids_from_version_5_and_looked_up_before() {
-    for version in [4, 5] {
-        let mut replica = Replica::of_version(version);
+fn members_are_stored_with_ids_and_looked_up_for_old_events_without_them() {
+    for has_ids in [false, true] {
+        let mut replica = Replica::new();
         let [ann, bob] = ["ann", "bob"].map(|name| replica.user(name));
         let group = GroupFields { display_name: "all".into(), members: vec![bob, ann], ..Default::default() };
         replica.done(replica.directory(), Body::CreateGroup(group));
         let Some(Event::MembersChanged(mut change)) = replica.changes.events.pop().unwrap().event else { panic!() };
-        assert_eq!(change.added_ids, if version == 5 { vec![ann, bob] } else { Vec::new() });
+        assert_eq!(change.added_ids, [ann, bob]);
+        if !has_ids {
+            change.added_ids.clear();
+        }
 
         replica.done(replica.directory(), Body::DeleteUser(DeleteUser { id: ann, version: None }));
         change.resolve_ids(&replica.state);
         let shown = row(&Event::MembersChanged(change));
-        assert_eq!(shown["added_ids"], serde_json::json!([(version == 5).then_some(ann), bob]));
+        assert_eq!(shown["added_ids"], serde_json::json!([has_ids.then_some(ann), bob]));
     }
 }
 

@@ -58,7 +58,7 @@ impl GroupFiles {
             now.into_values().for_each(|name| _ = self.ended.remove(&(group.id(), name)));
         }
         // These may take a name off a list, after which it is free.
-        if let Some(Step::Apply(List(..)) | Rollback(_) | RollBackGroups(_) | Finalise | Regroup(..)) = step {
+        if let Some(Step::Apply(List(..)) | Rollback(_) | RollBackGroups(_) | Regroup(..)) = step {
             self.ended.clear();
         }
         if let Some(ReapplyGroups(_)) = step {
@@ -70,7 +70,7 @@ impl GroupFiles {
             self.ended.retain(|(id, name)| is_listed(id, name));
         }
         self.invited.extend(own(after).filter(|group| group.is_local).map(|group| group.id()));
-        if let Some(Rollback(_) | RollBackGroups(_) | Finalise) = step {
+        if let Some(Rollback(_) | RollBackGroups(_)) = step {
             // To before it had a role.
             self.invited.retain(|id| after.by_id::<Group>(*id).is_some_and(|it| it.is_local || it.is_kept));
         }
@@ -79,7 +79,7 @@ impl GroupFiles {
     }
 
     fn check_rollback(&self, revision: u64, before: &State, after: &State) -> Option<(Property, String)> {
-        let then = self.revisions.get(&revision).filter(|then| then.version() == after.version());
+        let then = self.revisions.get(&revision);
         for group in own(after) {
             let has_role = group.role() != Unspecified;
             for earlier in then.into_iter().chain(has_role.then_some(before)) {
@@ -165,44 +165,31 @@ fn members(state: &State, group: &Group) -> BTreeMap<Id, String> {
 }
 
 #[test]
-fn the_rules_of_version_4_violate_what_today_holds() {
+fn rollbacks_files_and_pruning_leave_the_members_of_invited_groups_right() {
     let ann = AddUser("ann", "sales", false);
     let bob = AddUser("bob", "", false);
-    let cases: [(Property, &[Step]); 4] = [
-        (
-            RollbacksUndoMembers,
-            &[ann, bob, Step::Apply(Allow("one", "sales")), Regroup("local/bob", "sales", true), RollBackGroups(1)],
-        ),
-        (
-            FilesAdmitNobodyElse,
-            &[
-                ann,
-                Role("sales", Admin),
-                ExportGroups,
-                DeleteLocalUser("local/ann"),
-                AddUser("ann", "", false),
-                ReapplyGroups(false),
-            ],
-        ),
-        (
-            FilesAdmitNobodyElse,
-            &[ann, ExportGroups, EndDate("local/ann", Some("sales"), 300), Wait(301), ReapplyGroups(false)],
-        ),
-        (
-            InvitedGroupsAreNotPruned,
-            &[
-                ann,
-                Step::Apply(Deny("one", Target::Group("sales"))),
-                PushUser("demo/bob"),
-                Regroup("demo/bob", "sales", true),
-                PruneGroups,
-            ],
-        ),
+    let cases: [&[Step]; 4] = [
+        &[ann, bob, Step::Apply(Allow("one", "sales")), Regroup("local/bob", "sales", true), RollBackGroups(1)],
+        &[
+            ann,
+            Role("sales", Admin),
+            ExportGroups,
+            DeleteLocalUser("local/ann"),
+            AddUser("ann", "", false),
+            ReapplyGroups(false),
+        ],
+        &[ann, ExportGroups, EndDate("local/ann", Some("sales"), 300), Wait(301), ReapplyGroups(false)],
+        &[
+            ann,
+            Step::Apply(Deny("one", Target::Group("sales"))),
+            PushUser("demo/bob"),
+            Regroup("demo/bob", "sales", true),
+            PruneGroups,
+        ],
     ];
-    for (property, steps) in cases {
-        let (old, new) = (World::of_version(4, false, steps), World::after(steps));
-        assert!(old.violations.contains_key(&property), "{steps:?}: {:?}", old.violations);
-        assert!(new.violations.is_empty() && new.refused.is_empty(), "{:?} {:?}", new.violations, new.refused);
+    for steps in cases {
+        let world = World::after(steps);
+        assert!(world.violations.is_empty() && world.refused.is_empty(), "{:?} {:?}", world.violations, world.refused);
     }
 }
 
@@ -250,29 +237,4 @@ fn a_rollback_removes_an_administrator_but_adds_none() {
     let world = World::after(&[&start[..], &swap].concat());
     assert!(world.refused.is_empty() && world.violations.is_empty(), "{:?} {:?}", world.refused, world.violations);
     assert_eq!(members(world.state(), &world.state().group_named("sales").unwrap()), BTreeMap::new());
-}
-
-#[test]
-fn finalising_lists_the_members_and_changes_nobodys_access() {
-    let steps = [
-        AddUser("ann", "sales", false),
-        AddUser("bob", "temps", false),
-        Regroup("local/bob", "sales", true),
-        Role("sales", Admin),
-        Step::Apply(Allow("one", "sales")),
-        Step::Apply(Deny("two", Target::Group("temps"))),
-        ExportGroups,
-        EndDate("local/bob", Some("sales"), 300),
-        Wait(301),
-    ];
-    let before = World::of_version(4, true, &steps).replica.state;
-    let after = before.under_newest_rules();
-    assert!(listed(&before).is_empty() && crate::effects::between(&before, &after).is_empty());
-    let [Object::Group(sales), _] = &listed(&after)[..] else { panic!("{:?}", listed(&after)) };
-    assert_eq!((&sales.users, sales.expires.len(), sales.prune), (&vec!["ann".into(), "bob".into()], 1, Some(false)));
-
-    let later = [Finalise, ReapplyGroups(true), PruneGroups, RollBackGroups(3)];
-    let world = World::of_version(4, true, &[&steps[..], &later].concat());
-    assert!(world.refused.is_empty() && world.violations.is_empty(), "{:?} {:?}", world.refused, world.violations);
-    assert_eq!(listed(world.state()), listed(&after));
 }

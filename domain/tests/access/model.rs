@@ -7,9 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use selvedge_domain::command::SetPhoneAccess;
 use selvedge_domain::credential::CredentialKind;
-use selvedge_domain::rows::{Account, AdminRole, Directory, Group, Login, Policy, User};
+use selvedge_domain::rows::{Account, AdminRole, Directory, Group, User};
 use selvedge_domain::spec::Kind;
-use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Actor, Id, State};
 
 use crate::steps::{Name, Object, Place, Target};
@@ -21,8 +20,6 @@ pub struct Model {
     pub objects: Objects,
     /// For each deny: the users or groups that have had the name in it since it was applied.
     pub named: BTreeMap<Name, BTreeSet<Id>>,
-    /// For denies from before an upgrade: the stored name. The released rules ignored another spelling of it.
-    stored_names: BTreeMap<Name, String>,
     /// Groups that came over SCIM.
     pub pushed: BTreeSet<Id>,
     pub credentials: Vec<Credential>,
@@ -87,15 +84,13 @@ impl Model {
             }
             Object::PortalLoginLife(life_s) => self.shorten(life_s, |it| it.place == Some(Place::Portal)),
             Object::PortalTokenLife(life_s) => self.shorten(life_s, |it| it.kind == CredentialKind::PortalToken),
-            // An unchanged rule does not shorten what the released rules have left.
-            Object::JoinRule(life_s) if !self.objects.values().any(|it| *it == object) => {
+            Object::JoinRule(life_s) => {
                 self.joined.values_mut().for_each(|end_ms| *end_ms = (*end_ms).min(now_ms + u64::from(life_s) * 1_000));
             }
             _ => {}
         }
         let (kind, name) = object.key();
-        let was_ignored = kind == Kind::Policy && self.stored_names.remove(name).is_some();
-        if self.objects.insert((kind, name.to_lowercase()), object) != Some(object) || was_ignored {
+        if self.objects.insert((kind, name.to_lowercase()), object) != Some(object) {
             self.named.remove(name);
         }
     }
@@ -105,30 +100,6 @@ impl Model {
         if kind == Kind::Directory {
             self.provider_removed(name);
         }
-    }
-
-    /// Forgets what the released rules did not record.
-    pub fn upgraded(&mut self, state: &State) {
-        self.named.clear();
-        for object in self.objects.values() {
-            let Object::Deny(
-                policy,
-                Target::Group(name) | Target::GroupInList(name) | Target::User(name) | Target::UserInCedar(name),
-            ) = *object
-            else {
-                continue;
-            };
-            let stored = state.find::<Policy>(IndexKey::name(policy)).into_iter().flat_map(|it| it.references);
-            let mut stored = stored.filter(|it| it.denies && it.name != "nobody").map(|it| it.name);
-            self.stored_names.extend(stored.find(|stored| stored != name).map(|stored| (policy, stored)));
-        }
-        self.joined.values_mut().for_each(|end_ms| *end_ms = u64::MAX);
-        for it in &mut self.credentials {
-            it.end_ms = u64::MAX;
-            it.claim = it.claim.filter(|_| state.by_id::<Login>(it.id).is_none_or(|login| !login.claims.is_empty()));
-        }
-        let pushes = |id| state.by_id::<Directory>(id).is_some_and(|it| !it.is_local || !it.token_sha256.is_empty());
-        self.pushed = state.rows::<Group>().filter(|it| it.directory.is_some_and(pushes)).map(|it| it.id()).collect();
     }
 
     fn provider_removed(&mut self, directory: &str) {
@@ -148,9 +119,6 @@ impl Model {
         for object in self.objects.values() {
             let Object::Deny(policy, target) = *object else { continue };
             let named = self.named.entry(policy).or_default();
-            let stored = self.stored_names.get(policy);
-            let is_called =
-                |written, directory, name: &str| is_called(stored.map_or(written, String::as_str), directory, name);
             match target {
                 Target::Group(name) | Target::GroupInList(name) => named.extend(
                     state

@@ -1,7 +1,7 @@
 //! After a restore from any point, with any source of evidence, whoever was denied at the loss is denied or named.
 
 use selvedge_domain::command::{Actor, Body, Command, Release};
-use selvedge_domain::decide::{BeginEpoch, Beyond, VERSION};
+use selvedge_domain::decide::{BeginEpoch, Beyond};
 use selvedge_domain::evidence::Evidence;
 use selvedge_domain::policy::effects::{Certainty, Direction, IndexedState, Target, compare};
 use selvedge_domain::policy::{PolicyIndex, profiles};
@@ -25,7 +25,7 @@ pub struct Restores {
 
 impl Restores {
     pub fn note(&mut self, before: &State, after: &State, events: &[Envelope]) {
-        if events.is_empty() || before.version() < VERSION {
+        if events.is_empty() {
             return;
         }
         let line = |it: &Envelope| {

@@ -80,9 +80,9 @@ fn no_lead_changes_a_verdict_outside_the_scope_or_lifts_a_deny() {
 
 #[test]
 fn no_lead_evades_a_deny_or_redirects_a_publication_with_what_they_have_prepared() {
-    let violation = |version: u32, seed: u64| {
+    let violation = |seed: u64| {
         let mut random = StdRng::seed_from_u64(seed);
-        let mut team = Team::of_version(version);
+        let mut team = Team::new();
         let alias = ["hosts: [alias.pay.test]", "hosts: ['*.a.pay.test']", "networks: [10.1.0.5]"][seed as usize % 3];
         assert!(team.lead_can(put(&segment("new", alias, 443))));
         let is_published = seed.is_multiple_of(2);
@@ -99,9 +99,7 @@ fn no_lead_evades_a_deny_or_redirects_a_publication_with_what_they_have_prepared
             evasion.or((published(&team) != before).then_some("redirected"))
         })
     };
-    let found = |version| std::collections::BTreeSet::from_iter((0..30).filter_map(|seed| violation(version, seed)));
-    assert_eq!(found(4), ["evaded", "redirected"].into());
-    assert_eq!(found(selvedge_domain::decide::VERSION), [].into());
+    assert_eq!((0..30).find_map(violation), None);
 }
 
 #[test]
@@ -414,11 +412,7 @@ struct Team {
 
 impl Team {
     fn new() -> Self {
-        Self::of_version(selvedge_domain::decide::VERSION)
-    }
-
-    fn of_version(version: u32) -> Self {
-        let mut replica = Replica::of_version(version);
+        let mut replica = Replica::new();
         let [ann, bob] = ["ann", "bob"].map(|name| replica.user(name));
         for body in [testing::apply(testing::group_objects()), put(CONFIGURATION), put(DELEGATION)] {
             replica.done(replica.owner(), body);

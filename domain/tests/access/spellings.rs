@@ -54,7 +54,7 @@ struct Story {
 
 impl Story {
     fn new(place: Place, is_qualified: bool) -> Self {
-        let mut replica = cluster(5);
+        let mut replica = cluster();
         let user = replica.user(NAMES[0]);
         let mut story = Self {
             replica,
@@ -189,7 +189,7 @@ fn a_delegation_stays_with_its_lead() {
 
 #[test]
 fn narrowing_a_deny_to_a_directory_keeps_the_renamed_users_of_that_directory() {
-    let mut replica = cluster(5);
+    let mut replica = cluster();
     let partner = partner(&mut replica);
     let other = replica.done(partner, Body::CreateUser(testing::user("ann")))[0];
     apply(&mut replica, Place::Deny, "ann");
@@ -201,7 +201,7 @@ fn narrowing_a_deny_to_a_directory_keeps_the_renamed_users_of_that_directory() {
 
 #[test]
 fn a_deny_with_the_new_name_releases_whoever_has_the_old_one() {
-    let mut replica = cluster(5);
+    let mut replica = cluster();
     let ann = replica.user("ann");
     apply(&mut replica, Place::Deny, "ann");
     rename(&mut replica, ann, "bea");
@@ -212,22 +212,20 @@ fn a_deny_with_the_new_name_releases_whoever_has_the_old_one() {
 
 #[test]
 fn a_deny_keeps_a_group_that_its_directory_renames_twice() {
-    for (version, stays) in [(4, false), (5, true)] {
-        let mut replica = cluster(version);
-        let (ann, bob) = (replica.user("ann"), replica.user("bob"));
-        let demo = replica.directory();
-        let id = push_group(&mut replica, &demo, "temps", &[ann]);
-        for (written, next) in [("temps", "agency"), ("agency", "guests")] {
-            put(&mut replica, format!("{{kind: Policy, name: p, deny: {{groups: [{written}]}}}}"));
-            let display_name = Some(next.into());
-            let change = selvedge_domain::command::ChangeGroup { id, display_name, ..Default::default() };
-            replica.done(demo.clone(), Body::ChangeGroup(change));
-        }
-        push_group(&mut replica, &demo, "agency", &[bob]);
-        assert_eq!(allowed(&replica, &[bob]).is_empty(), stays);
-        put(&mut replica, "{kind: Policy, name: p, deny: {groups: [agency]}}".to_owned());
-        assert_eq!(allowed(&replica, &[ann, bob]).is_empty(), stays);
+    let mut replica = cluster();
+    let (ann, bob) = (replica.user("ann"), replica.user("bob"));
+    let demo = replica.directory();
+    let id = push_group(&mut replica, &demo, "temps", &[ann]);
+    for (written, next) in [("temps", "agency"), ("agency", "guests")] {
+        put(&mut replica, format!("{{kind: Policy, name: p, deny: {{groups: [{written}]}}}}"));
+        let display_name = Some(next.into());
+        let change = selvedge_domain::command::ChangeGroup { id, display_name, ..Default::default() };
+        replica.done(demo.clone(), Body::ChangeGroup(change));
     }
+    push_group(&mut replica, &demo, "agency", &[bob]);
+    assert_eq!(allowed(&replica, &[bob]), []);
+    put(&mut replica, "{kind: Policy, name: p, deny: {groups: [agency]}}".to_owned());
+    assert_eq!(allowed(&replica, &[ann, bob]), []);
 }
 
 #[test]
@@ -245,24 +243,17 @@ fn a_deny_covers_the_middle_name_of_a_group_that_an_administrator_renames_twice(
 
 #[test]
 fn a_deny_that_a_rollback_restores_covers_the_name_that_it_had_then() {
-    for (version, written) in [(4, "demo/ann"), (5, "ann")] {
-        let mut replica = cluster(version);
-        let ann = replica.user("ann");
-        apply(&mut replica, Place::Deny, written);
-        let restores = Some(policy::revision(&replica.state));
-        rename(&mut replica, ann, "bea");
-        if version == 4 {
-            let finalise = selvedge_domain::command::RaiseMinVersion { version: 5 };
-            replica.done(replica.owner(), Body::RaiseMinVersion(finalise));
-        } else {
-            apply(&mut replica, Place::Deny, "nobody");
-        }
-        let puts = compiled("{kind: Policy, name: p, deny: {users: [bea]}}".to_owned());
-        let rollback = selvedge_domain::command::Apply { puts, restores, ..Default::default() };
-        replica.done(replica.owner(), Body::Apply(rollback));
-        let successor = replica.user("ann");
-        assert_eq!(allowed(&replica, &[ann, successor]), [], "version {version}");
-    }
+    let mut replica = cluster();
+    let ann = replica.user("ann");
+    apply(&mut replica, Place::Deny, "ann");
+    let restores = Some(policy::revision(&replica.state));
+    rename(&mut replica, ann, "bea");
+    apply(&mut replica, Place::Deny, "nobody");
+    let puts = compiled("{kind: Policy, name: p, deny: {users: [bea]}}".to_owned());
+    let rollback = selvedge_domain::command::Apply { puts, restores, ..Default::default() };
+    replica.done(replica.owner(), Body::Apply(rollback));
+    let successor = replica.user("ann");
+    assert_eq!(allowed(&replica, &[ann, successor]), []);
 }
 
 #[test]
@@ -353,48 +344,44 @@ fn no_other_directory_takes_the_place_of_a_deleted_group() {
         format!("{{kind: Segment, name: hr, hosts: [hr.test], tcp: ['443'], connector_groups: [g], owners: [{name}]}}")
     };
     let allow = |name: &str| format!("{{kind: Policy, name: p, allow: {{groups: [{name}], segments: [hr]}}}}");
-    for version in [4, 5] {
-        for reapplies_early in [false, true] {
-            let mut replica = cluster(version);
-            let (demo, partner) = (replica.directory(), partner(&mut replica));
-            let id = push_group(&mut replica, &demo, "heads", &[]);
+    for reapplies_early in [false, true] {
+        let mut replica = cluster();
+        let (demo, partner) = (replica.directory(), partner(&mut replica));
+        let id = push_group(&mut replica, &demo, "heads", &[]);
+        put(&mut replica, owned("heads"));
+        put(&mut replica, allow("heads"));
+        replica.done(replica.owner(), crate::leads::delegation("groups: [heads]"));
+        replica.done(demo.clone(), Body::DeleteGroup(DeleteGroup { id, version: None }));
+        if reapplies_early {
             put(&mut replica, owned("heads"));
-            put(&mut replica, allow("heads"));
-            replica.done(replica.owner(), crate::leads::delegation("groups: [heads]"));
-            replica.done(demo.clone(), Body::DeleteGroup(DeleteGroup { id, version: None }));
-            if reapplies_early {
-                put(&mut replica, owned("heads"));
-            }
-            let stranger = push_group(&mut replica, &partner, "heads", &[]);
-            put(&mut replica, owned("heads"));
-            put(&mut replica, allow("Heads"));
-            replica.done(replica.owner(), crate::leads::delegation("groups: [Heads]"));
-            let named = |replica: &Replica| {
-                let state = &replica.state;
-                let owner = state.owner(&state.find::<Segment>(IndexKey::name("hr")).unwrap().owners[0]);
-                let policy = state.find::<Policy>(IndexKey::name("p")).unwrap();
-                let lead = state.rows::<selvedge_domain::rows::Delegation>().next().unwrap().leads[0].id;
-                [owner.and_then(|it| it.id), policy.references.iter().find(|it| it.kind == "Group").unwrap().id, lead]
-            };
-            assert_eq!(named(&replica).map(|it| it == Some(stranger)), [version == 4; 3]);
-            if version == 5 {
-                let successor = push_group(&mut replica, &demo, "heads", &[]);
-                assert_eq!(named(&replica), [Some(successor), Some(successor), Some(id)]);
-                put(&mut replica, owned("partner/heads"));
-                assert_eq!(named(&replica)[0], Some(stranger));
-                replica.done(partner.clone(), Body::DeleteGroup(DeleteGroup { id: stranger, version: None }));
-                replica.done(demo.clone(), Body::DeleteGroup(DeleteGroup { id: successor, version: None }));
-                put(&mut replica, owned("heads"));
-                let pushed_again = push_group(&mut replica, &partner, "heads", &[]);
-                assert_eq!(named(&replica)[0], Some(pushed_again));
-            }
         }
+        let stranger = push_group(&mut replica, &partner, "heads", &[]);
+        put(&mut replica, owned("heads"));
+        put(&mut replica, allow("Heads"));
+        replica.done(replica.owner(), crate::leads::delegation("groups: [Heads]"));
+        let named = |replica: &Replica| {
+            let state = &replica.state;
+            let owner = state.owner(&state.find::<Segment>(IndexKey::name("hr")).unwrap().owners[0]);
+            let policy = state.find::<Policy>(IndexKey::name("p")).unwrap();
+            let lead = state.rows::<selvedge_domain::rows::Delegation>().next().unwrap().leads[0].id;
+            [owner.and_then(|it| it.id), policy.references.iter().find(|it| it.kind == "Group").unwrap().id, lead]
+        };
+        assert_eq!(named(&replica).map(|it| it == Some(stranger)), [false; 3]);
+        let successor = push_group(&mut replica, &demo, "heads", &[]);
+        assert_eq!(named(&replica), [Some(successor), Some(successor), Some(id)]);
+        put(&mut replica, owned("partner/heads"));
+        assert_eq!(named(&replica)[0], Some(stranger));
+        replica.done(partner.clone(), Body::DeleteGroup(DeleteGroup { id: stranger, version: None }));
+        replica.done(demo.clone(), Body::DeleteGroup(DeleteGroup { id: successor, version: None }));
+        put(&mut replica, owned("heads"));
+        let pushed_again = push_group(&mut replica, &partner, "heads", &[]);
+        assert_eq!(named(&replica)[0], Some(pushed_again));
     }
 }
 
 /// Everybody may use `crm`, except the group `list`.
-fn cluster(version: u32) -> Replica {
-    let mut replica = Replica::of_version(version);
+fn cluster() -> Replica {
+    let mut replica = Replica::new();
     let puts = [testing::group_objects(), vec![testing::segment("crm", "crm.test", "443")]];
     replica.done(replica.owner(), testing::apply(puts.concat()));
     put(&mut replica, "{kind: Policy, name: all, cedar: 'permit(principal, action, resource);'}".to_owned());

@@ -85,10 +85,6 @@ pub enum Step {
     SignOut(Name),
     /// Ends a user, or adds them to a group until then, in so many seconds; 0 for never.
     EndDate(Name, Option<Name>, u32),
-    /// The steps before this one are taken under the rules of a release.
-    Finalise,
-    /// Anywhere in a sequence with `Finalise`: the cluster starts at version 4 instead of 3.
-    FromVersion4,
     RevokeDevice(usize, bool),
     /// Revokes the workload `bot`, and deletes it if the flag is set.
     RevokeWorkload(bool),
@@ -163,10 +159,7 @@ pub fn sequence(seed: u64) -> Vec<Step> {
         let kind = kinds[random.random_range(..kinds.len())];
         steps.push(one_of_each(&mut random)[kind]);
     }
-    if random.random_bool(0.25) {
-        steps.insert(STEPS / 2, Step::Finalise);
-        steps.extend(random.random_bool(0.5).then_some(Step::FromVersion4));
-    } else if random.random_bool(0.3) {
+    if random.random_bool(0.3) {
         crate::phones::mix_in(&mut steps, start, &mut random);
     }
     steps

@@ -5,13 +5,12 @@ use std::sync::Mutex;
 
 use selvedge_domain::command::*;
 use selvedge_domain::credential::CredentialKind;
-use selvedge_domain::decide::VERSION;
 use selvedge_domain::limits::Limit;
 use selvedge_domain::rows::{self, ClaimValues, EnrolKind, Proof};
 use selvedge_domain::spec::{Edit, Key, Kind};
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::testing::{self, NODE, Replica};
-use selvedge_domain::{Feature, Id, State, policy, sha256};
+use selvedge_domain::{Id, State, policy, sha256};
 
 use crate::checks::{Checks, Property, works};
 use crate::commands;
@@ -41,19 +40,11 @@ pub struct World {
     groups: GroupFiles,
     history: crate::history::History,
     restores: crate::restores::Restores,
-    upgrades: bool,
 }
 
 impl World {
     pub fn after(steps: &[Step]) -> Self {
-        let is_released = steps.iter().any(|step| matches!(step, Step::Finalise));
-        let released = if steps.iter().any(|step| matches!(step, Step::FromVersion4)) { 4 } else { 3 };
-        Self::of_version(if is_released { released } else { VERSION }, is_released, steps)
-    }
-
-    /// If it `upgrades`, the properties that need new rules hold only afterwards.
-    pub fn of_version(version: u32, upgrades: bool, steps: &[Step]) -> Self {
-        let mut replica = Replica::of_version(version);
+        let mut replica = Replica::new();
         replica.done(replica.owner(), testing::apply(compiled(CONFIGURATION.to_owned())));
         let mut world = Self {
             checks: Checks::default(),
@@ -70,7 +61,6 @@ impl World {
             groups: GroupFiles::default(),
             history: Default::default(),
             restores: Default::default(),
-            upgrades,
         };
         let objects = [
             Object::PortalLoginLife(3_600),
@@ -104,9 +94,8 @@ impl World {
         if !is_done {
             self.refused.push(step);
         }
-        let is_current = self.state().version() == VERSION || !self.upgrades;
         let found = self.groups.after(is_done.then_some(step), &before, &self.replica.state);
-        if let Some((property, message)) = found.filter(|_| is_current) {
+        if let Some((property, message)) = found {
             self.violations.entry(property).or_insert_with(|| format!("after {step:?}, {message}"));
         }
         if before.meta() == self.state().meta() {
@@ -117,9 +106,7 @@ impl World {
         let sender = known.iter().find(|it| it.actor.as_ref() == Some(&self.sender));
         let created = &self.model.credentials[known.len()..];
         for (property, message) in self.checks.after(&before, &self.replica, &self.model, sender, created) {
-            if is_current || property.holds_in_released_rules() {
-                self.violations.entry(property).or_insert_with(|| format!("after {step:?}, {message}"));
-            }
+            self.violations.entry(property).or_insert_with(|| format!("after {step:?}, {message}"));
         }
         if crate::leads::leaves_scope(step, &allowed, &self.checks.allowed()) {
             self.violations.entry(Property::LeadsStayInScope).or_insert_with(|| format!("after {step:?}"));
@@ -352,7 +339,6 @@ impl World {
                 }
             }
             Step::EndDate(name, group, seconds) => {
-                state.supports(Feature::EndDates).then_some(())?;
                 let expires_ms = if seconds == 0 { 0 } else { state.time_ms() + u64::from(seconds) * 1_000 };
                 let group = group.map(str::to_owned);
                 self.admin(Body::SetEndDate(SetEndDate {
@@ -366,12 +352,6 @@ impl World {
                 self.admin(Body::SignOutUser(SignOutUser { user: user(name)? }))?;
                 self.model.void(|it| it.user == user(name));
             }
-            Step::Finalise => {
-                (state.version() < VERSION).then_some(())?;
-                self.admin(Body::RaiseMinVersion(RaiseMinVersion { version: VERSION }))?;
-                self.model.upgraded(&self.replica.state);
-            }
-            Step::FromVersion4 => {}
             Step::RevokeDevice(number, deletes) => {
                 let device = Subject::Device(device(number)?);
                 self.admin(Body::Revoke(Revoke { subject: Some(device) }))?;
@@ -403,10 +383,6 @@ impl World {
             Step::LimitKeyLife(life_s) => {
                 let value = u64::from(life_s) * 1_000;
                 self.admin(Body::SetLimit(SetLimit { limit: Limit::KeyLifeMs as i32, value }))?;
-                // An unchanged limit does not shorten what the released rules have left.
-                if state.cluster()?.limit(Limit::KeyLifeMs) == value {
-                    return Some(());
-                }
                 let is_key = |it: &&mut Credential| matches!(it.kind, CredentialKind::Code | CredentialKind::JoinToken);
                 for key in self.model.credentials.iter_mut().filter(is_key) {
                     key.end_ms = key.end_ms.min(state.time_ms() + value);

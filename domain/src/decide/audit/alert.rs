@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn recording_an_alert_is_idempotent_and_adds_no_event() {
-        let mut replica = Replica::of_version(4);
+        let mut replica = Replica::new();
         let position = replica.state.position();
         let resolve = || Body::RecordAlerts(RecordAlerts { raised: Vec::new(), resolved: vec![alert()] });
         let orphan = raise(OpenAlert { channel: Some(Id::new(1, 999)), ..alert() });
@@ -66,9 +66,8 @@ mod tests {
     }
 
     #[test]
-    fn only_brokers_at_version_4_record_alerts_of_a_bounded_size() {
-        let mut replica = Replica::of_version(4);
-        assert_eq!(raise(alert()).since_version(), 4);
+    fn only_brokers_record_alerts_of_a_bounded_size() {
+        let mut replica = Replica::new();
         assert_eq!(replica.refused(replica.owner(), raise(alert())), RejectedCode::Forbidden);
         let large = OpenAlert { message: "x".repeat(OPEN_ALERT_BYTES_MAX), ..alert() };
         assert_eq!(replica.refused(Actor::BROKER, raise(large)), RejectedCode::Invalid);

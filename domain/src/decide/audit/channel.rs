@@ -47,7 +47,6 @@ mod tests {
 
     #[test]
     fn a_cluster_has_one_mail_server_and_a_limited_number_of_channels_whose_types_stay() {
-        assert_eq!(channel("mail", "mail").since_version(), 4);
         let mut replica = Replica::new();
         replica.done(replica.owner(), channel("mail", "mail"));
         assert_eq!(replica.refused(replica.owner(), channel("second", "mail")), RejectedCode::Conflict);

@@ -203,15 +203,3 @@ fn an_emergency_compromises_both_authorities_and_stops_renewals_of_unknown_certi
     }
     certify(&mut replica, billing, 6, Some(6), &known);
 }
-
-#[test]
-fn certificates_have_no_new_fields_before_version_4() {
-    for version in 2..=3 {
-        let mut replica = Replica::of_version(version);
-        let issued = certificate(&replica, OWN, 0, Some(0), "aa");
-        assert_eq!(Body::CertificateIssued(issued.clone()).since_version(), 4);
-        replica.done(Actor::BROKER, Body::CertificateIssued(issued.in_force(&replica.state)));
-        let row = replica.state.rows::<Certificate>().next().unwrap();
-        assert_eq!((row.knows, row.issued_ms), (None, 0));
-    }
-}

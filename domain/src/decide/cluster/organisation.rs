@@ -40,7 +40,6 @@ mod tests {
     fn a_cluster_has_one_organisation_with_plain_texts_and_a_history() {
         let mut replica = Replica::new();
         let put = |fields: &str| apply(objects(&format!("{{kind: Organisation, {fields}}}")));
-        assert_eq!(put("name: Acme").since_version(), 4);
         replica.done(replica.owner(), put("name: Acme"));
         let revision = replica.state.cluster().unwrap().policy_revision;
         for fields in ["name: other", r#"name: Acme, help: "a\r\nBcc: b""#, "name: Acme, logo: a.png"] {

@@ -26,10 +26,7 @@ fn only_a_voter_recovers_an_owner_or_rewinds_time() {
     let mut replica = Replica::new();
     let roles = vec![BrokerRole::Issuer as i32, BrokerRole::Web as i32, BrokerRole::Edge as i32];
     replica.done(replica.owner(), Body::PutBroker(PutBroker { name: "learner".into(), roles, ..broker_fields(8) }));
-    let raise = Body::RaiseMinVersion(RaiseMinVersion { version: 4 });
-    assert!(matches!(replica.apply(8, Actor::BROKER, raise), Outcome::Refused(_)));
     for body in [recover(), Body::RewindTime(RewindTime { from_ms: 0, to_ms: 5, seen_ms: 0 })] {
-        assert_eq!(body.since_version(), 4);
         for actor in [Actor::BROKER, Actor::BOOTSTRAP] {
             let outcome = replica.apply(8, actor, body.clone());
             assert!(matches!(outcome, Outcome::Refused(rejected) if rejected.code == RejectedCode::Forbidden));
@@ -68,15 +65,14 @@ fn no_token_gains_lifetime_when_time_goes_back() {
 }
 
 #[test]
-fn a_voter_finalises_and_recovers_a_cluster_whose_last_token_has_expired() {
-    let raise = |version| Body::RaiseMinVersion(RaiseMinVersion { version });
-    let mut replica = Replica::of_version(3);
+fn a_voter_recovers_a_cluster_whose_last_token_has_expired() {
+    let mut replica = Replica::new();
     let last = Actor::token(replica.done(replica.owner(), token(41, DAY_MS))[0], 1);
     let first = replica.owner().id.unwrap();
     replica.done(last.clone(), Body::RevokeToken(RevokeToken { id: first }));
     replica.now_ms += 2 * DAY_MS;
-    assert_eq!(replica.refused(Actor::BROKER, raise(3)), RejectedCode::Forbidden);
-    replica.done(Actor::BROKER, raise(4));
+    let finalise = Body::RaiseMinVersion(RaiseMinVersion { version: crate::decide::VERSION });
+    assert_eq!(replica.refused(Actor::BROKER, finalise), RejectedCode::Forbidden);
     let id = replica.done(Actor::BROKER, recover())[0];
     replica.done(Actor::token(id, 1), token(42, 0));
     // The last owner's token outlives its expiry only until there is another.

@@ -66,12 +66,11 @@ mod tests {
     use crate::{Actor, Body};
 
     #[test]
-    fn a_wait_is_replicated_from_version_4_and_binds_one_authority_for_at_most_a_week() {
+    fn a_wait_is_replicated_and_binds_one_authority_for_at_most_a_week() {
         let mut replica = Replica::new();
         let deferral = OrderDeferral { authority: "a".to_owned(), wait_ms: u64::MAX, error: "limit".to_owned() };
         let step = Some(OrderStep::Deferred(deferral));
         let body = Body::OrderCertificate(OrderCertificate { name: "a.example".to_owned(), step, secrets: Vec::new() });
-        assert!(body.needs_at_most(3).is_err());
         replica.done(Actor::BROKER, body);
         let row = replica.state.rows::<WebCertificate>().next().unwrap();
         assert!(row.is_deferred("a", replica.now_ms + DEFER_MS_MAX / 2));

@@ -5,7 +5,7 @@ use crate::id::Id;
 use crate::rows::{self, AdminRole, EnrolKind};
 use crate::spec::{Key, Kind, Object};
 use crate::state::IndexKey;
-use crate::testing::{NODE, Replica, apply, broker, enrol, init, key};
+use crate::testing::{NODE, Replica, apply, enrol, key};
 
 const HOMES: &str = "{kind: Region, name: eu, latitude: 1, longitude: 1}\n---\n\
     {kind: ConnectorGroup, name: home, region: eu}\n---\n{kind: Site, name: home}\n---\n\
@@ -95,24 +95,6 @@ fn deleting_needs_an_administrator_and_is_not_for_brokers() {
 }
 
 #[test]
-fn only_connectors_can_be_deleted_before_version_3_is_in_force() {
-    for kind in KINDS {
-        let mut replica = Replica::initialised(InitCluster { version: 2, ..init() }, 1_000_000);
-        replica.done(Actor::BOOTSTRAP, broker(NODE));
-        let (owner, subject) = (replica.owner(), enrolled(&mut replica, kind));
-        replica.done(owner.clone(), revoke(subject));
-        if kind != EnrolKind::Connector {
-            let command = Command::new(owner.clone(), NODE, None, Body::delete(subject));
-            assert_eq!(command.encode(2), Err(NotInForce(3)));
-            let outcome = replica.state.apply(replica.now_ms, &command, &mut replica.changes);
-            assert!(matches!(outcome, Outcome::Refused(rejected) if rejected.code == RejectedCode::Conflict));
-            replica.done(owner.clone(), Body::RaiseMinVersion(RaiseMinVersion { version: 3 }));
-        }
-        replica.done(owner, Body::delete(subject));
-    }
-}
-
-#[test]
 fn a_later_workload_of_the_same_name_inherits_bars_but_neither_permits_nor_secrets() {
     let mut replica = Replica::new();
     let (owner, old) = (replica.owner(), billing(&mut replica, 7));
@@ -173,9 +155,4 @@ fn revoking_a_portal_keeps_the_rest_of_its_row() {
     let before = replica.state.by_id::<rows::Portal>(portal).unwrap();
     replica.done(replica.owner(), revoke(subject));
     assert_eq!(replica.state.by_id(portal), Some(rows::Portal { revoked: true, generation: 2, ..before }));
-}
-
-#[test]
-fn devices_cannot_be_deleted_while_a_released_broker_may_be_in_the_cluster() {
-    assert_eq!(Body::delete(Subject::Device(Id::new(1, 1))).needs_at_most(3), Err(NotInForce(4)));
 }

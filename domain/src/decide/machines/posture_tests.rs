@@ -140,28 +140,24 @@ fn profiles_that_no_device_could_satisfy_are_refused() {
 }
 
 #[test]
-fn a_stored_minimum_that_cannot_be_compared_is_unknown_from_version_3() {
-    for version in [2, 3] {
-        let mut replica = Replica::of_version(version);
-        let facts = [("os_version".to_owned(), Accepted { any: vec![">=22H2".into()] })].into();
-        replica.done(replica.owner(), put(spec::Posture { facts, ..profile("intune") }));
-        let facts = [("os_version".to_owned(), "6.1.7601".to_owned())].into();
-        let reported = DeviceFacts { facts, at_ms: replica.now_ms, ..report(Id::new(1, 1), "intune", 0, true) };
-        let standing = replica.state.posture_by(&[reported], replica.now_ms);
-        assert_eq!((standing.profiles.is_empty(), standing.unknown.is_empty()), (version == 3, version == 2));
-    }
+fn a_stored_minimum_that_cannot_be_compared_is_unknown() {
+    let mut replica = Replica::new();
+    let facts = [("os_version".to_owned(), Accepted { any: vec![">=22H2".into()] })].into();
+    replica.done(replica.owner(), put(spec::Posture { facts, ..profile("intune") }));
+    let facts = [("os_version".to_owned(), "6.1.7601".to_owned())].into();
+    let reported = DeviceFacts { facts, at_ms: replica.now_ms, ..report(Id::new(1, 1), "intune", 0, true) };
+    let standing = replica.state.posture_by(&[reported], replica.now_ms);
+    assert_eq!((standing.profiles.is_empty(), standing.unknown.is_empty()), (true, false));
 }
 
 #[test]
-fn a_device_can_have_any_visible_name_from_version_3() {
-    for (version, name, is_enrolled) in
-        [(2, "Ann’s MacBook Pro (2)", false), (3, "Ann’s MacBook Pro (2)", true), (3, "Ann\nroot", false)]
-    {
-        let mut replica = Replica::of_version(version);
+fn a_device_can_have_any_visible_name() {
+    for (name, is_enrolled) in [("Ann’s MacBook Pro (2)", true), ("Ann\nroot", false)] {
+        let mut replica = Replica::new();
         replica.done(replica.directory(), Body::CreateUser(user("ann")));
         replica.done(replica.owner(), key(EnrolKind::Device, "ann", 1));
         let Body::Enrol(asked) = enrol(EnrolKind::Device, 9) else { panic!("an enrolment") };
         let outcome = replica.propose(replica.enrolment(), Body::Enrol(Enrol { name: name.into(), ..asked }));
-        assert_eq!(matches!(outcome, Outcome::Done { .. }), is_enrolled, "{version} {name}");
+        assert_eq!(matches!(outcome, Outcome::Done { .. }), is_enrolled, "{name}");
     }
 }

@@ -61,7 +61,6 @@ mod tests {
             assert_eq!(last_seen_ms == Some(replica.state.time_ms()), is_recorded, "after {wait_s} s");
         }
         assert_eq!(replica.state.position(), position);
-        assert_eq!(seen(device, "3").since_version(), 4);
         assert_eq!(replica.refused(replica.owner(), seen(device, "3")), RejectedCode::Forbidden);
         assert_eq!(replica.refused(Actor::BROKER, seen(device, &"3".repeat(65))), RejectedCode::Invalid);
     }

@@ -83,7 +83,6 @@ fn renaming_keeps_the_account_but_voids_an_invitation_and_needs_the_users_roles(
     let (_, admin) = administrator(&mut replica);
     let ann = member(&mut replica, "ann", &["sales"], false);
     let olga = member(&mut replica, "olga", &[], true);
-    assert_eq!(rename(ann, "lee").since_version(), 4);
     assert_eq!(replica.refused(admin.clone(), rename(olga, "lee")), RejectedCode::Forbidden);
     assert_eq!(replica.refused(admin.clone(), rename(ann, "Olga")), RejectedCode::Conflict);
     replica.done(admin.clone(), rename(ann, "lee"));
@@ -377,7 +376,6 @@ fn only_a_fresh_sign_in_adds_passkeys_and_each_has_its_own_counter() {
     assert_eq!(replica.refused(fresh.clone(), add_passkey(1)), RejectedCode::Conflict);
     assert_eq!(replica.refused(fresh, add_passkey(99)), RejectedCode::Limit);
     let second = Body::UseAccount(UseAccount { user: ann, how: Some(AccountUse::Passkey(1)), passkey: 1 });
-    assert_eq!(second.since_version(), 4);
     replica.done(Actor::BROKER, second);
     assert_eq!(Account { has_password: true, ..Account::default() }.methods(true), ["mfa"]);
 }

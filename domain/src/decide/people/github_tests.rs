@@ -178,9 +178,8 @@ fn a_directory_stays_with_its_organisation() {
 }
 
 #[test]
-fn settings_need_version_4_and_a_directory_of_their_own() {
+fn settings_need_a_directory_of_their_own() {
     let mut replica = replica();
-    assert_eq!(apply(objects(SETTINGS)).since_version(), 4);
     for (old, new) in [("name: hub", "name: demo"), (".com", ".com/acme"), ("Acme", "a/b"), ("}", ", claim: id}")] {
         let body = apply(objects(&SETTINGS.replace(old, new)));
         assert_eq!(replica.refused(replica.owner(), body), RejectedCode::Invalid, "{new}");

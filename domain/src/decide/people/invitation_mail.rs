@@ -79,7 +79,6 @@ mod tests {
     fn reset(replica: &mut Replica, name: &str, secret: u8) {
         let user = replica.state.user_named(name).unwrap().id();
         let body = Body::ChangeUser(ChangeUser { user, change: Some(UserChange::Reset(invite(secret))) });
-        assert_eq!(body.since_version(), 4);
         replica.done(replica.owner(), body);
     }
 
@@ -121,8 +120,8 @@ mod tests {
 
     #[test]
     fn after_a_restore_no_link_is_mailed_to_a_former_administrator_or_a_quarantined_user() {
-        for (version, holds) in [(4, false), (4, true), (3, false)] {
-            let mut replica = Replica::of_version(version);
+        for holds in [false, true] {
+            let mut replica = Replica::new();
             let add =
                 |name, secret| AddUser { invite: Invite { by_mail: false, ..invite(secret) }, ..add(name, secret) };
             replica.done(replica.owner(), Body::AddUser(add("ann", 1)));
@@ -139,9 +138,9 @@ mod tests {
                 sealing_key: Vec::new(),
             };
             replica.state.begin_epoch(replica.now_ms, &begin, &mut replica.changes).unwrap();
-            let state = replica.state.under_newest_rules();
+            let state = replica.state;
             let mailed = ["ann", "bob"].map(|name| state.may_mail_invitation(&state.user_named(name).unwrap()));
-            assert_eq!(mailed, [false, !holds && version == 4]);
+            assert_eq!(mailed, [false, !holds]);
             assert!(state.may_mail_invitation(&User { user_name: "new".to_owned(), ..User::default() }));
         }
     }

@@ -143,7 +143,6 @@ mod tests {
                 ];
                 bodies.rotate_left(usize::from(is_logout_first));
                 for body in bodies {
-                    assert_eq!(body.since_version(), 4);
                     it.replica.propose(Actor::BROKER, body);
                 }
                 assert_eq!(it.replica.state.logins_of(it.ann).is_empty(), ends, "{case:?} {is_logout_first}");

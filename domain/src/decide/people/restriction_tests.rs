@@ -327,31 +327,29 @@ fn whoever_gets_the_name_of_a_user_who_was_moved_aside_gets_their_restrictions()
     use crate::command::{Disable, Disabled, ReplaceUser, UserFields};
     use crate::testing::{Replica, apply, objects, user};
 
-    for (version, passes_on) in [(4, false), (5, true)] {
-        let mut replica = Replica::of_version(version);
-        let rename = |replica: &mut Replica, id, name: &str| {
-            let fields = UserFields { external_id: "old".into(), ..user(name) };
-            replica.done(replica.directory(), crate::Body::ReplaceUser(ReplaceUser { id, version: None, fields }));
-        };
-        let old = replica.user("ann");
-        replica.done(replica.owner(), apply(objects("{kind: Group, name: denied, users: [ann]}")));
-        rename(&mut replica, old, "ann.lee");
-        let restores = Some(crate::policy::revision(&replica.state));
-        let disable = Disable { subject: Some(Disabled::User(old)), disabled: true };
-        replica.done(replica.owner(), crate::Body::Disable(disable));
-        rename(&mut replica, old, "ann.lee (former)");
-        let new = replica.user("ann.lee");
-        let new: crate::rows::User = replica.state.by_id(new).unwrap();
-        assert_eq!(new.disabled, passes_on);
-        assert!(new.groups.is_empty(), "a list admits no namesake");
-        assert!(replica.state.bar_named("ann.lee").is_none_or(|bar| bar.id() != old));
+    let mut replica = Replica::new();
+    let rename = |replica: &mut Replica, id, name: &str| {
+        let fields = UserFields { external_id: "old".into(), ..user(name) };
+        replica.done(replica.directory(), crate::Body::ReplaceUser(ReplaceUser { id, version: None, fields }));
+    };
+    let old = replica.user("ann");
+    replica.done(replica.owner(), apply(objects("{kind: Group, name: denied, users: [ann]}")));
+    rename(&mut replica, old, "ann.lee");
+    let restores = Some(crate::policy::revision(&replica.state));
+    let disable = Disable { subject: Some(Disabled::User(old)), disabled: true };
+    replica.done(replica.owner(), crate::Body::Disable(disable));
+    rename(&mut replica, old, "ann.lee (former)");
+    let new = replica.user("ann.lee");
+    let new: crate::rows::User = replica.state.by_id(new).unwrap();
+    assert!(new.disabled);
+    assert!(new.groups.is_empty(), "a list admits no namesake");
+    assert!(replica.state.bar_named("ann.lee").is_none_or(|bar| bar.id() != old));
 
-        let puts = objects("{kind: Group, name: denied, users: [ann.lee (former)]}");
-        let rollback = crate::Body::Apply(crate::command::Apply { puts, restores, ..Default::default() });
-        let deletion = crate::Body::DeleteUser(crate::command::DeleteUser { id: old, version: None });
-        for (actor, body) in [(replica.owner(), rollback), (replica.directory(), deletion)] {
-            replica.done(actor, body);
-            assert_eq!(replica.state.lists_of_namesakes(&new, &[]).len(), usize::from(passes_on));
-        }
+    let puts = objects("{kind: Group, name: denied, users: [ann.lee (former)]}");
+    let rollback = crate::Body::Apply(crate::command::Apply { puts, restores, ..Default::default() });
+    let deletion = crate::Body::DeleteUser(crate::command::DeleteUser { id: old, version: None });
+    for (actor, body) in [(replica.owner(), rollback), (replica.directory(), deletion)] {
+        replica.done(actor, body);
+        assert_eq!(replica.state.lists_of_namesakes(&new, &[]).len(), 1);
     }
 }

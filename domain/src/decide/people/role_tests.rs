@@ -21,8 +21,8 @@ struct Company {
 }
 
 impl Company {
-    fn new(version: u32) -> Self {
-        let mut replica = Replica::of_version(version);
+    fn new() -> Self {
+        let mut replica = Replica::new();
         let (ann, boss) = (replica.user("ann"), replica.user("boss"));
         let group = GroupFields { display_name: "admins".into(), members: vec![boss], ..GroupFields::default() };
         let admins = replica.done(replica.directory(), Body::CreateGroup(group))[0];
@@ -76,10 +76,6 @@ impl Company {
     fn forbids(&mut self, actor: &Actor, body: Body) {
         assert_eq!(self.replica.refused(actor.clone(), body), RejectedCode::Forbidden);
     }
-
-    fn raise(&mut self) {
-        self.owner_does(Body::RaiseMinVersion(RaiseMinVersion { version: 3 }));
-    }
 }
 
 fn role(group: Id, role: AdminRole) -> Body {
@@ -100,7 +96,7 @@ fn provider(issuer: &str) -> Body {
 
 #[test]
 fn an_enroller_makes_only_small_codes_and_none_for_administrators() {
-    let mut company = Company::new(3);
+    let mut company = Company::new();
     let enroller = company.token(AdminRole::Enroller, &[]);
     for (user, uses, days) in [("ann", 1_000, 1), ("ann", 1, 400), ("boss", 1, 1)] {
         let code = company.key(EnrolKind::Device, user, uses, days * 86_400_000);
@@ -114,21 +110,24 @@ fn an_enroller_makes_only_small_codes_and_none_for_administrators() {
 
 #[test]
 fn a_code_is_void_once_its_maker_is_gone_unless_it_is_from_before_version_3() {
-    for version in [2, 3] {
-        let mut company = Company::new(version);
+    for has_maker in [false, true] {
+        let mut company = Company::new();
         let enroller = company.token(AdminRole::Enroller, &[]);
-        company.replica.done(enroller.clone(), testing::key(EnrolKind::Device, "ann", 2));
-        company.raise();
+        let id = company.replica.done(enroller.clone(), testing::key(EnrolKind::Device, "ann", 2))[0];
+        if !has_maker {
+            let code: EnrolKey = company.replica.state.by_id(id).unwrap();
+            company.replica.state.put(&EnrolKey { maker: None, ..code });
+        }
         company.replica.done(company.replica.enrolment(), testing::enrol(EnrolKind::Device, 1));
         company.owner_does(revoke(&enroller));
         let outcome = company.replica.propose(company.replica.enrolment(), testing::enrol(EnrolKind::Device, 2));
-        assert_eq!(matches!(outcome, Outcome::Done { .. }), version == 2);
+        assert_eq!(matches!(outcome, Outcome::Done { .. }), !has_maker);
     }
 }
 
 #[test]
 fn only_an_owner_controls_a_directory_whose_groups_have_roles() {
-    let mut company = Company::new(3);
+    let mut company = Company::new();
     let admin = company.token(AdminRole::Admin, &[]);
     let scim_token = company.scim_token("demo");
     company.forbids(&admin, scim_token.clone());
@@ -145,7 +144,7 @@ fn only_an_owner_controls_a_directory_whose_groups_have_roles() {
 
 #[test]
 fn nobody_enables_an_administrator_who_outranks_them_or_whom_an_owner_disabled() {
-    let mut company = Company::new(3);
+    let mut company = Company::new();
     let (helpdesk, admin) = (company.token(AdminRole::Helpdesk, &[]), company.token(AdminRole::Admin, &[]));
     let (ann, boss) = (company.ann, company.boss);
     company.owner_does(disable(ann, true));
@@ -166,9 +165,13 @@ fn nobody_enables_an_administrator_who_outranks_them_or_whom_an_owner_disabled()
 
 #[test]
 fn a_reporter_cannot_overwrite_the_source_of_another() {
-    let mut company = Company::new(2);
+    let mut company = Company::new();
     let old = [(); 2].map(|()| company.token(AdminRole::Reporter, &[]));
-    company.raise();
+    // Before version 3, tokens had no maker.
+    for actor in &old {
+        let token: Token = company.replica.state.by_id(actor.id.unwrap()).unwrap();
+        company.replica.state.put(&Token { maker: None, ..token });
+    }
     company.owner_does(testing::key(EnrolKind::Device, "ann", 1));
     let device = company.replica.done(company.replica.enrolment(), testing::enrol(EnrolKind::Device, 1))[0];
     let report =
@@ -193,7 +196,7 @@ fn a_reporter_cannot_overwrite_the_source_of_another() {
 
 #[test]
 fn what_somebody_made_is_listed_and_revoked_together() {
-    let mut company = Company::new(3);
+    let mut company = Company::new();
     let leaver = company.token(AdminRole::Owner, &[]);
     let bodies = [company.new_token(AdminRole::Admin, &[]), company.new_token(AdminRole::Owner, &[])];
     let [admin, successor] = bodies.map(|body| Actor::token(company.replica.done(leaver.clone(), body)[0], 1));
@@ -239,7 +242,7 @@ proptest! {
         own in proptest::sample::select(&AdminRole::ALL[..5]),
         steps in proptest::collection::vec((0..13u8, any::<proptest::sample::Index>()), 1..30),
     ) {
-        let mut company = Company::new(3);
+        let mut company = Company::new();
         let barred = company.replica.user("barred");
         let join = |id, user| Body::ChangeGroup(ChangeGroup { id, add: vec![user], ..ChangeGroup::default() });
         company.replica.done(company.replica.directory(), join(company.admins, barred));

@@ -341,11 +341,11 @@ mod tests {
     }
 
     #[test]
-    fn from_version_5_another_spelling_does_not_admit_a_successor() {
+    fn another_spelling_does_not_admit_a_successor() {
         let spellings = [("ann", "demo/ann"), ("demo/ann", "ann"), ("ann", "Ann"), ("Demo/Ann", "demo/ann")];
-        for ((first, second), version) in spellings.into_iter().flat_map(|it| [(it, 4), (it, 5)]) {
+        for (first, second) in spellings {
             for is_created_first in [true, false] {
-                let mut replica = Replica::of_version(version);
+                let mut replica = Replica::new();
                 let (owner, directory) = (replica.owner(), replica.directory());
                 let id = replica.user("ann");
                 replica.done(owner.clone(), group("oncall", &[first]));
@@ -355,10 +355,9 @@ mod tests {
                     replica.done(owner.clone(), group("oncall", &[second]));
                 }
                 let successor = early.unwrap_or_else(|| replica.user("ann"));
-                let joined = members(&replica, "oncall") == [successor];
-                assert_eq!(joined, version == 4, "{first}, then {second}, in version {version}");
+                assert_eq!(members(&replica, "oncall"), [], "{first}, then {second}");
                 let covered = replica.state.lists_of_namesakes(&replica.state.by_id(successor).unwrap(), &[]);
-                assert_eq!(covered.is_empty(), joined, "denies of the group cover the successor");
+                assert!(!covered.is_empty(), "denies of the group cover the successor");
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Namesakes lose access together but gain none, and only once an upgrade is finalised.
+//! Namesakes lose access together but gain none.
 
 use crate::State;
 use crate::command::*;
@@ -12,8 +12,8 @@ use crate::testing::{self, Replica, apply, objects};
 const EVERYBODY: &str = "{kind: Policy, name: all, cedar: 'permit(principal, action, resource);'}";
 
 /// Applies policies, then adds `carl` to a local group `temps`, and pushes one with `pia`.
-fn twins(version: u32, policies: &[&str]) -> Replica {
-    let mut replica = Replica::of_version(version);
+fn twins(policies: &[&str]) -> Replica {
+    let mut replica = Replica::new();
     let segment = vec![testing::segment("crm", "crm.test", "443")];
     replica
         .done(replica.owner(), apply([testing::group_objects(), segment, objects(&policies.join("\n---\n"))].concat()));
@@ -25,12 +25,11 @@ fn twins(version: u32, policies: &[&str]) -> Replica {
     replica
 }
 
-/// The verdicts in `state` for what `carl` and `pia` asked in `recorded`, as `policy simulate` finds them.
-fn allowed(recorded: &State, state: &State) -> [bool; 2] {
+/// The verdicts for `carl` and `pia`, as `policy simulate` finds them.
+fn allowed(state: &State) -> [bool; 2] {
     let endpoint = Endpoint { host: Host::parse("crm.test").unwrap(), port: 443, transport: Transport::Tcp };
     ["carl", "pia"].map(|name| {
-        let inputs =
-            Inputs::of(recorded, Principal::User(recorded.user_named(name).unwrap().id()), &Context::default());
+        let inputs = Inputs::of(state, Principal::User(state.user_named(name).unwrap().id()), &Context::default());
         let inputs = inputs.within(state, &Default::default(), 0);
         inputs.decide(&SegmentIndex::build(state), &PolicyIndex::build(state), &endpoint, 0).allowed
     })
@@ -55,31 +54,21 @@ fn only_a_bare_name_that_takes_access_away_covers_namesakes() {
     ] {
         let name = if rule.contains("allow") || rule.contains("permit") { "all" } else { "p" };
         let policy = format!("{{kind: Policy, name: {name}, {rule}}}");
-        let state = twins(4, &[EVERYBODY, &policy][usize::from(name == "all")..]).state;
-        assert_eq!(allowed(&state, &state), expected, "{rule}");
+        let state = twins(&[EVERYBODY, &policy][usize::from(name == "all")..]).state;
+        assert_eq!(allowed(&state), expected, "{rule}");
     }
 }
 
 #[test]
 fn a_denied_name_stays_bare_and_can_be_narrowed_to_one_directory() {
     let deny = |name: &str| format!("{{kind: Policy, name: p, deny: {{groups: [{name}]}}}}");
-    let mut replica = twins(4, &[EVERYBODY, &deny("temps")]);
+    let mut replica = twins(&[EVERYBODY, &deny("temps")]);
     let policy: Policy = replica.state.find(IndexKey::name("p")).unwrap();
     assert_eq!(policy::name_now(&replica.state, &policy.references[0]), "temps");
     for (name, expected) in [("local/temps", [false, true]), ("temps", [false, false])] {
         replica.done(replica.owner(), apply(objects(&deny(name))));
-        assert_eq!(allowed(&replica.state, &replica.state), expected);
+        assert_eq!(allowed(&replica.state), expected);
     }
-}
-
-#[test]
-fn a_released_cluster_keeps_its_verdicts_until_the_upgrade_is_finalised_and_can_simulate_that() {
-    let mut replica = twins(3, &[EVERYBODY, "{kind: Policy, name: p, deny: {groups: [temps]}}"]);
-    let before = replica.state.clone();
-    assert_eq!(allowed(&before, &before), [false, true]);
-    assert_eq!(allowed(&before, &before.under_newest_rules()), [false, false]);
-    replica.done(replica.owner(), Body::RaiseMinVersion(RaiseMinVersion { version: 4 }));
-    assert_eq!(allowed(&replica.state, &replica.state), [false, false]);
 }
 
 #[test]
@@ -87,7 +76,7 @@ fn a_test_of_a_denial_covers_namesakes() {
     for (name, counts) in [("temps", (1, 0)), ("local/temps", (0, 1)), ("demo/temps", (0, 1))] {
         let test = "{groups: [temps], to: 'crm.test:443', allowed: false}";
         let deny = format!("{{kind: Policy, name: p, deny: {{groups: [{name}]}}, tests: [{test}]}}");
-        let checked = policy::check_expected(&twins(4, &[EVERYBODY, &deny]).state, 0);
+        let checked = policy::check_expected(&twins(&[EVERYBODY, &deny]).state, 0);
         assert_eq!((checked.met, checked.unmet.len()), counts, "{name}");
     }
 }

@@ -209,7 +209,6 @@ mod tests {
         // An earlier release may have a group of this name, always with a start page.
         assert_eq!(replica.refused(Actor::BROKER, key(EnrolKind::Portal, "built-in", 1)), RejectedCode::Forbidden);
         let group = file("{kind: PortalGroup, name: built-in}");
-        assert_eq!(group.since_version(), 4);
         replica.done(replica.owner(), group);
         for (kind, target, uses) in [
             (EnrolKind::Portal, "partners", 1),

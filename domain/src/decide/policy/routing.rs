@@ -91,7 +91,6 @@ mod tests {
             ("tcp: ['80'], weights: {g: 0, h: 0}", "not all 0"),
             ("tcp: ['80'], weights: {g: 1, h: 1}, preferred_regions: [eu]", "`preferred_regions`"),
         ] {
-            assert_eq!(file(fields).since_version(), 5);
             match replica.propose(replica.owner(), file(fields)) {
                 Outcome::Done { .. } => assert_eq!(expected, "", "{fields}"),
                 Outcome::Refused(it) => assert!(!expected.is_empty() && it.to_string().contains(expected), "{it}"),

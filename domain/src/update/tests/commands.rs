@@ -7,7 +7,6 @@ use crate::spec::Kind;
 #[test]
 fn only_administrators_change_plans_and_only_with_valid_settings() {
     let mut replica = World::with_brokers_on(OLD).replica;
-    assert_eq!(command(&[], start()).since_version(), 4);
     assert_eq!(replica.refused(Actor::BROKER, command(&[], start())), RejectedCode::Forbidden);
     assert_eq!(replica.refused(replica.owner(), command(&[], resume(&[]))), RejectedCode::Conflict);
     let from = |version: &str, source: &str| {

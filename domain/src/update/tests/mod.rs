@@ -27,7 +27,7 @@ struct World {
 
 impl World {
     fn with_brokers_on(version: &str) -> Self {
-        let mut replica = Replica::of_version(4);
+        let mut replica = Replica::new();
         replica.user("ann");
         replica.done(replica.owner(), testing::broker(NODE + 1));
         replica.done(replica.owner(), testing::broker(NODE + 2));
