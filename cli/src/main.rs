@@ -34,6 +34,11 @@ const COMMIT: Option<&str> = option_env!("SELVEDGE_COMMIT");
 fn main() -> ExitCode {
     #[cfg(target_env = "gnu")]
     allocator::set_up_system();
+    #[cfg(feature = "broker")]
+    if selvedge_update::os::installer::broker_before_trial().is_some_and(|it| (it.major, it.minor) < (0, 6)) {
+        command::warn(format_args!("{} (SE0129)", selvedge_broker::node::NOT_BY_UPDATE));
+        return ExitCode::from(FAILED);
+    }
     let words = grammar::expand(std::env::args_os().collect());
     let words = match install::container::with_variables(words, std::env::vars_os()) {
         Ok(words) => words,

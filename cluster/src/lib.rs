@@ -37,7 +37,7 @@ mod writes;
 pub use blocking::Blocking;
 pub use cluster::Cluster;
 pub use config::{LogLimits, Options, Preset};
-pub use conversion::{NOT_BY_UPDATE, SNAPSHOT_BEFORE};
+pub use conversion::NOT_BY_UPDATE;
 pub use error::{Error, Fatal, ProposeError};
 pub use health::disks::DISK_STALL_LIMIT_DEFAULT;
 pub use health::status::{Member, Status};

@@ -10,7 +10,7 @@ use crate::identity::{Anchors, Peer, leaf_validity_ms};
 use crate::renewal::{Error, Renewal};
 use crate::tls::{self, Identity};
 
-/// Like [`crate::renewal::BROKERS_PATH`], but takes a [`Claim`].
+/// Takes the [`Claim`] of a machine that cannot reach any broker it knows, and returns the broker list.
 pub const RETURN_PATH: &str = "/enrol/v1/return";
 /// Takes the [`Claim`] of a machine that gives up its identity.
 pub const RETIRE_PATH: &str = "/enrol/v1/retire";

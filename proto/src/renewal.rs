@@ -58,11 +58,7 @@ pub struct Renewed {
     pub chain_pem: String,
 }
 
-/// Path for requesting the broker list on the web listener. Used by ends that cannot reach any broker they know; the
-/// request is a [`Renewal`] with an empty `csr`.
-pub const BROKERS_PATH: &str = "/enrol/v1/brokers";
-
-/// The response at [`BROKERS_PATH`]: the signed broker list, and the keys for knocking.
+/// The response at [`crate::lineage::RETURN_PATH`]: the signed broker list, and the keys for knocking.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct KnownBrokers {
     /// Encoded `control.v1.BrokerList`.

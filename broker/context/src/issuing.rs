@@ -65,7 +65,7 @@ pub async fn certify(
         _ => issuer.issue(kind, &made.id_text(), csr, now_ms),
     };
     let issued = issued.map_err(refused_request)?;
-    context.cluster.propose(Asker::BROKER, issued.command(*made, None, &context.cluster.state()), None).await?;
+    context.cluster.propose(Asker::BROKER, issued.command(*made, None), None).await?;
     Ok(issued)
 }
 

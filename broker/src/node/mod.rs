@@ -57,7 +57,7 @@ use listeners::Listeners;
 use renewal::Renewal;
 pub use renewal::{CERTIFICATE_LEFT_SECONDS, CERTIFICATE_RENEWALS_TOTAL};
 pub use restore::{From as RestoreFrom, Options as RestoreOptions, Restored, restore};
-pub use selvedge_cluster::{SnapshotHead, save_at_rest};
+pub use selvedge_cluster::{NOT_BY_UPDATE, SnapshotHead, save_at_rest};
 
 /// How long a starting broker waits for a leader.
 const START_STEP: Duration = Duration::from_secs(5);

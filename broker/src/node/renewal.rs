@@ -186,7 +186,7 @@ impl Renewal {
         let issued = issuer.issue_broker(&node.to_string(), hosts, csr, (self.time)())?;
         if log_first {
             let replaces = self.own.now().peer()?.serial;
-            let command = issued.command(Subject::Broker(node), Some(&replaces), &self.cluster.state());
+            let command = issued.command(Subject::Broker(node), Some(&replaces));
             self.cluster.propose(Asker::BROKER, command, None).await?;
         }
         Ok(issued.chain_pem)

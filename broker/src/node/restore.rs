@@ -78,6 +78,8 @@ pub struct Restored {
     pub time_ms: u64,
     /// The backups and pieces that are missing, damaged or foreign, in words.
     pub problems: Vec<String>,
+    /// True if one of them is intact, and only the release that wrote it can replay it.
+    pub differs: bool,
 }
 
 /// Creates the data directory of the next epoch, with this machine's broker as its only voter.
@@ -183,6 +185,7 @@ pub fn restore(config: &Valid, options: &Options) -> Result<Restored, Error> {
         left_out,
         time_ms,
         problems: replayed.problems,
+        differs: replayed.differs,
     })
 }
 

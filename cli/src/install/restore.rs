@@ -23,7 +23,7 @@ use super::setup::save_context;
 use super::welcome::invite_owner;
 use crate::api::Client;
 use crate::command::cluster::backup::recovery::unpack;
-use crate::command::cluster::restore::{changes_to_repeat, show_changes_to_repeat};
+use crate::command::cluster::restore::{changes_to_repeat, exit_code, show_changes_to_repeat};
 use crate::command::machines::machine;
 use crate::command::people::keys::Kind;
 use crate::command::policy::app::create::DEFAULT_GROUP;
@@ -99,7 +99,7 @@ pub(super) async fn restore(
     place.behind.print(&config, &[])?;
     let sign_in = invitation.unwrap_or_else(|| format!("sudo selvedge user reset {owner} --owner"));
     say_what_is_next(&config, &restored.cluster_id, &sign_in, recovery_key)?;
-    Ok(ExitCode::SUCCESS)
+    Ok(exit_code(&restored))
 }
 
 /// After this server's connector has enrolled, deletes the entry that it had before a restore: its only namesake, if that

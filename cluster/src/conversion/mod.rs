@@ -31,7 +31,7 @@ use crate::raft::{convert, machine};
 
 pub(crate) const CODE: &str = "SE0129";
 /// In the data directory: the state as the earlier release stored it.
-pub const SNAPSHOT_BEFORE: &str = "before-0.6.0.selvedge";
+const SNAPSHOT_BEFORE: &str = "before-0.6.0.selvedge";
 /// Why a broker of this release cannot run next to an older one, and what to do.
 pub(crate) const OLDER_BROKER: &str = "a broker of a release before 0.6.0 is running, and the two cannot form a \
     cluster: stop all brokers, install this release on each, then start them";

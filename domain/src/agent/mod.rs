@@ -30,8 +30,6 @@ pub use suggest::{Proposal, suggest};
 pub const INVENTORY_BYTES_MAX: usize = 192 * 1024;
 /// Largest rules that are sent to an agent, in bytes.
 pub const RULES_BYTES_MAX: usize = 64_000_000;
-/// The same for released agents, which take them in one message.
-pub const RULES_BYTES_MAX_IN_ONE: usize = 4_000_000;
 /// Most flows and alerts that one agent has recorded in a minute.
 pub const RECORDS_PER_MINUTE_MAX: usize = 4_000;
 /// How long a new enforcement lasts without a confirmation, by default.

@@ -69,16 +69,6 @@ pub fn gaps(state: &State, index: &SegmentIndex, policies: &PolicyIndex) -> Vec<
     gaps
 }
 
-/// Names of the enforced denies that are limited to segments of which one has networks.
-pub fn denies_of_networks(state: &State, policies: &PolicyIndex) -> Vec<String> {
-    let segments: Vec<Segment> = state.rows::<Segment>().filter(|segment| !segment.networks.is_empty()).collect();
-    let denies = policies.all().filter(|loaded| !loaded.is_simulated() && loaded.forbids());
-    let names_one = |id| {
-        policies.limited_to(id).is_some_and(|limit| segments.iter().any(|segment| is_within(segment, Some(&limit))))
-    };
-    denies.filter(|deny| names_one(deny.row.id())).map(|deny| deny.row.name.clone()).collect()
-}
-
 /// A segment with a host or network that a broader one also contains, and a common port.
 struct Overlap<'a> {
     narrower: &'a Segment,

@@ -83,7 +83,7 @@ pub use explain::{
     EXPLAINED_POLICIES_MAX, Explanation, PolicyOutcome, PolicyTrace, ProfileTrace, SegmentTrace, Unmet, explain,
 };
 pub use fact::Fact;
-pub use gaps::{Gap, GapKind, denies_of_networks, gaps};
+pub use gaps::{Gap, GapKind, gaps};
 pub(crate) use index::is_about_accounts;
 pub use index::{Broken, PolicyIndex};
 pub(crate) use names::{Effects, directory_of, names_in, resolve, without_names};

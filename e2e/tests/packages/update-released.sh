@@ -24,18 +24,15 @@ publish "$new"
 for name in "${!inits[@]}"; do eventually "$old" shown "$name"; done
 brokers=(access iad-1 sin-1)
 cluster_version() { admin cluster status --json | "$TOOLS/jq/run" --raw-output '"version \(.version)."'; }
-broker_journals() { for name in "${brokers[@]}"; do on "$name" 'sudo journalctl --unit selvedge-broker'; done; }
 
 if said="$(admin update start "$new" 2>&1)"; then fail "a broker was updated next to older ones: $said"; fi
-[[ $said == *'journalctl -u selvedge-broker'* ]] || fail "the failure does not lead to the broker's journal: $said"
-expect SE0129 broker_journals
-[[ ${said,,} == *'stop all brokers'* ]] || fail "no journal names the step"
+[[ $said == *'stop all brokers'* ]] || fail "the failure does not name the step: $said"
 for name in "${brokers[@]}"; do runs "$name" broker "$old"; done
 for name in office branch; do runs $name connector "$old"; done
 eventually 'version 5.' cluster_version
 eventually bob@example.com admin user create bob@example.com
 has_access laptop
-echo "ok   \`update\` of $RELEASED_COMMIT goes back, and names the step"
+echo "ok   \`update\` of $RELEASED_COMMIT changes nothing, and names the step"
 
 admin update off
 for name in "${brokers[@]}"; do must "$name" 'sudo systemctl stop selvedge-broker'; done

@@ -78,7 +78,6 @@ kinds! {
     ConnectorGroupUnused = "connector_group_unused", Connector, Visible;
     ConnectorOffline = "connector_offline", Connector, Masked;
     ConnectorWithoutGroup = "connector_without_group", Connector, Visible;
-    DenyHidden = "deny_hidden", Policy, Visible;
     DenyPassedByAddress = "deny_passed_by_address", Policy, Visible;
     DenyPassedByEgress = "deny_passed_by_egress", Policy, Visible;
     DiskFull = "disk_full", Broker, Visible;

@@ -623,7 +623,7 @@ async fn renew(edge: &Edge, end: &End, csr: &[u8]) -> Result<(Vec<Vec<u8>>, Vec<
         .map_err(|_| "the certificate request was refused".to_owned())?;
     let of = crate::caller::standing::subject_of(end.kind(), end.subject);
     let of = of.ok_or_else(|| format!("a {} cannot renew its certificate here", end.kind()))?;
-    edge.ground.propose(issued.command(of, Some(&end.peer.serial), &state)).await?;
+    edge.ground.propose(issued.command(of, Some(&end.peer.serial))).await?;
     let grant = match end.login_grant() {
         // The same login, bound to the new key; nothing else changes.
         Some(grant) => {

@@ -22,7 +22,6 @@ pub(crate) fn findings(context: &JobsContext, state: &State, status: &Status) ->
     let indexes = context.decider.indexes(state);
     let gap = |gap: policy::Gap| {
         let kind = match gap.kind {
-            GapKind::Hidden => FindingKind::DenyHidden,
             GapKind::Address => FindingKind::DenyPassedByAddress,
             GapKind::Egress => FindingKind::DenyPassedByEgress,
         };
@@ -140,7 +139,7 @@ fn unconfirmed(state: &State, now_ms: u64) -> Vec<Finding> {
 
 /// Open sessions of this broker that the newest rules deny.
 fn ended_by_raising(context: &JobsContext, state: &State) -> Option<Finding> {
-    let ended = context.edge.as_ref()?.would_end(&state.under_newest_rules());
+    let ended = context.edge.as_ref()?.would_end(&state.migrated());
     let name =
         |principal: &str| selvedge_broker_context::names::name_of(state, principal.parse::<Principal>().ok()?.id());
     let ended: BTreeSet<String> = ended

@@ -36,7 +36,7 @@ use selvedge_domain::rows::{AuthorityStanding, BrokerRole};
 use selvedge_proto::control::Brokers;
 use selvedge_proto::identity::Peer;
 use selvedge_proto::lineage::{Claim, RETIRE_PATH, RETURN_PATH};
-use selvedge_proto::renewal::{BROKERS_PATH, KnownBrokers, PATH, Renewal, Renewed};
+use selvedge_proto::renewal::{KnownBrokers, PATH, Renewal, Renewed};
 
 use super::{retire, returning};
 use crate::{Context, Route};
@@ -47,27 +47,15 @@ const FRESH_WAIT: Duration = Duration::from_secs(5);
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route { path: PATH.to_owned(), need: Need::Nothing, read: None, handlers: post(renew) },
-        Route { path: BROKERS_PATH.to_owned(), need: Need::Nothing, read: None, handlers: post(known_brokers) },
         Route { path: RETURN_PATH.to_owned(), need: Need::Nothing, read: None, handlers: post(returned) },
         Route { path: RETIRE_PATH.to_owned(), need: Need::Nothing, read: None, handlers: post(retire::retire) },
     ]
 }
 
 /// Returns the current brokers to an end that cannot reach any broker it knows, if the end is still valid.
-async fn known_brokers(State(context): State<Arc<Context>>, request: Request) -> Result<Json<KnownBrokers>, Problem> {
-    let source = limit(&context, &request)?;
-    let Input(request) = <Input<Renewal> as axum::extract::FromRequest<_>>::from_request(request, &context).await?;
-    brokers_for(context, Claim { request, name: String::new(), renewals: Vec::new() }, source).await
-}
-
-/// The same for an end that also shows its renewals.
 async fn returned(State(context): State<Arc<Context>>, request: Request) -> Result<Json<KnownBrokers>, Problem> {
     let source = limit(&context, &request)?;
     let Input(claim) = <Input<Claim> as axum::extract::FromRequest<_>>::from_request(request, &context).await?;
-    brokers_for(context, claim, source).await
-}
-
-async fn brokers_for(context: Arc<Context>, claim: Claim, source: SocketAddr) -> Result<Json<KnownBrokers>, Problem> {
     let issuer = context.issuer.clone().ok_or_else(|| elsewhere(&context.cluster.state()))?;
     let peer = returning::identify(&context, &claim.request, Some(&claim))?;
     let state = context.cluster.linearizable(FRESH_WAIT).await?;
@@ -128,7 +116,7 @@ async fn whole(context: &Context, renewal: &Renewal, source: SocketAddr) -> Resu
     let issued = issued.map_err(refused_request)?;
     let (actor, source, target) = (peer.id.to_string(), source.to_string(), format!("{kind}/{id}"));
     if is_fresh {
-        let result = context.cluster.propose(Asker::BROKER, issued.command(of, Some(&peer.serial), &state), None).await;
+        let result = context.cluster.propose(Asker::BROKER, issued.command(of, Some(&peer.serial)), None).await;
         let by = By { actor: &actor, name: "", source: &source };
         context.record(by, "renew", &target, &state, &result).await;
         result?;

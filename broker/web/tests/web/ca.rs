@@ -85,7 +85,7 @@ impl Rotation {
         issuer.follow(&ca, Some(&self.sealing_key)).unwrap();
         let (_, csr) = tls::new_key_and_csr_knowing(ca.newest_serial).unwrap();
         let issued = issuer.issue(Kind::Broker, &cluster.node().to_string(), &csr, cluster.now_ms()).unwrap();
-        let body = issued.command(Subject::Broker(cluster.node()), None, &cluster.state());
+        let body = issued.command(Subject::Broker(cluster.node()), None);
         cluster.propose(Asker::BROKER, body, None).await.unwrap();
     }
 }

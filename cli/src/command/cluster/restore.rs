@@ -188,7 +188,7 @@ async fn begin(
             "time_ms": restored.time_ms, "problems": restored.problems,
             "left_out": restored.left_out, "open_connectors": open_connectors(&restored),
         }))?;
-        return Ok(ExitCode::SUCCESS);
+        return Ok(exit_code(&restored));
     }
     if let Some((config, token)) = in_place.zip(token)
         && let Err(error) = crate::install::SetAside::save_context(&of.config, &config, token)
@@ -279,5 +279,10 @@ fn show(restored: &Restored, of: &OfBroker, token: Option<&str>) -> anyhow::Resu
         ))?;
     }
     output::line(format_args!("next      selvedge broker --config {}", of.config.display()))?;
-    Ok(ExitCode::SUCCESS)
+    Ok(exit_code(restored))
+}
+
+/// A restore that had to leave out intact changes has not done what was asked.
+pub(crate) fn exit_code(restored: &Restored) -> ExitCode {
+    if restored.differs { ExitCode::from(crate::NO) } else { ExitCode::SUCCESS }
 }

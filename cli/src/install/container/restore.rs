@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::setup::{TOKEN_OFFERED, UNFINISHED};
 use super::volume::{self, Volume};
 use crate::command::cluster::backup::recovery::unpack;
-use crate::command::cluster::restore::show_changes_to_repeat;
+use crate::command::cluster::restore::{exit_code, show_changes_to_repeat};
 use crate::command::people::keys::Kind;
 use crate::command::warn;
 use crate::install::setup::{Setup, save_context};
@@ -95,7 +95,7 @@ pub(super) async fn restore(file: &Path, key: &Path, args: &Setup, volume: &Volu
          5. Remove the recovery key from this machine.",
         config.host, args.owner, restored.cluster_id
     ))?;
-    Ok(ExitCode::SUCCESS)
+    Ok(exit_code(&restored))
 }
 
 /// Puts `settings` on top of those that a restore has left in the volume.

@@ -51,7 +51,7 @@ events! {
         added: Vec<u32> => "The `number` of each user who joined.",
         removed: Vec<u32> => "The `number` of each user who left.",
         added_ids: Vec<Option<Id>> = known(&r.added_ids)
-            => "Their IDs, in the order of `added`. Null if the event predates cluster version 5 and the user was deleted since.",
+            => "Their IDs, in the order of `added`. Null if the event predates release 0.5.0 and the user was deleted since.",
         removed_ids: Vec<Option<Id>> = known(&r.removed_ids) => "The same for `removed`.",
     }
     /// An object was deleted.

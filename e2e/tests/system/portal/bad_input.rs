@@ -194,7 +194,8 @@ fn credentials_never_pass_in_either_direction_and_cannot_be_planted_or_led_elsew
     assert!(thief.get(&own_link).headers["location"].to_str().expect("text").contains("/login/portal?"));
     for (stolen, host) in [(&granted, APP), (&signed_in, START)] {
         let attempt = stolen.split("attempt=").nth(1).and_then(|rest| rest.split('&').next()).expect("an attempt");
-        thief.cookies.insert((host.to_owned(), "__Host-selvedge-attempt".to_owned()), attempt.to_owned());
+        // 32 bytes in base64, but not the attempt's secret.
+        thief.cookies.insert((host.to_owned(), format!("__Host-selvedge-attempt-{attempt}")), "A".repeat(43));
         assert_eq!(thief.get(stolen).status, 400, "{stolen}");
         assert!(
             !ann.get(stolen).headers.contains_key("set-cookie"),

@@ -34,7 +34,7 @@ pub(crate) async fn simulate(
     let original = before.clone();
     let task = tokio::task::spawn_blocking(move || {
         let (after, _) = preview::after(&before, now_ms, &command)?;
-        let after = Arc::new(if request.raise_version { after.under_newest_rules() } else { after });
+        let after = Arc::new(if request.raise_version { after.migrated() } else { after });
         let simulated = Simulation::new(before, after.clone(), now_ms).run(&journal, live, request.since_ms);
         let mut simulated = simulated.map_err(|error| Problem::internal(&error))?;
         simulated.changes.truncate(ROWS_MAX);

@@ -109,9 +109,8 @@ impl Brokers {
                     }
                     brokers.writers.push((one, status));
                 }
-                // Earlier builds do not have the route.
-                Err(error) if !error.is_not_found() => brokers.fail(&one.name(), error),
-                _ => {}
+                Ok(_) => {}
+                Err(error) => brokers.fail(&one.name(), error),
             }
         }
         Ok(brokers)

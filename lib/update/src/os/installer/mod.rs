@@ -25,6 +25,20 @@ use crate::download::require_space;
 use crate::installation::Installation;
 use crate::{Error, Manifest, Offer, Progress, Role, Stage, Unsupported, Version};
 
+/// If an installer is asking this program for its version before a trial: the version that this machine's broker runs.
+///
+/// A release that such a broker cannot update to fails then, and the installer reports its message.
+pub fn broker_before_trial() -> Option<Version> {
+    if std::env::current_exe().ok()?.extension()? != STAGED {
+        return None;
+    }
+    let running = Inbox::running(&Installation::of_this_process().ok()?.inbox(Role::Broker))?;
+    // The file outlives a broker that was removed from this machine.
+    PathBuf::from(format!("/proc/{}", running.pid)).exists().then_some(running.version)
+}
+
+/// The extension of the new program until its trial.
+const STAGED: &str = "staged-update";
 /// In the order in which they restart.
 const ROLES: [Role; 6] = [Role::Broker, Role::Connector, Role::Gateway, Role::Portal, Role::Agent, Role::Client];
 /// A package and its unpacked files take about this many times its size.
@@ -221,7 +235,7 @@ impl Installer<'_> {
     }
 
     fn staged(&self) -> PathBuf {
-        self.program().with_extension("staged-update")
+        self.program().with_extension(STAGED)
     }
 
     fn work(&self) -> PathBuf {
