@@ -32,12 +32,7 @@ impl Replica {
     /// A cluster of one broker, with an owner's token and the directory `demo`.
     #[expect(clippy::new_without_default, reason = "a default would be expected to be empty")]
     pub fn new() -> Self {
-        Self::of_version(crate::decide::VERSION)
-    }
-
-    /// The same, with this version of the rules.
-    pub fn of_version(version: u32) -> Self {
-        let mut replica = Self::initialised(InitCluster { version, ..init() }, 1_000_000);
+        let mut replica = Self::initialised(init(), 1_000_000);
         replica.done(Actor::BOOTSTRAP, broker(NODE));
         replica
             .done(replica.owner(), Body::PutDirectory(PutDirectory { name: "demo".into(), token_sha256: vec![5; 32] }));
