@@ -23,7 +23,7 @@ struct Cluster {
 
 impl Cluster {
     fn new(objects: &[&str]) -> Self {
-        let mut replica = Replica::of_version(2);
+        let mut replica = Replica::new();
         let ann = replica.user("ann");
         let mut puts: Vec<ApplyPut> = testing::group_objects();
         puts.extend([CRM, EVERYBODY].iter().chain(objects).flat_map(|text| testing::objects(text)));
