@@ -53,7 +53,7 @@ impl Replayed {
         // After a rollback, positions say nothing about what is later.
         let saved = if self.fork.is_some() { saved.assuming_rollback() } else { saved.clone() };
         for later in self.later.iter().chain(&self.fork) {
-            evidence.read_state(&saved, &if later.needs_conversion() { later.migrated() } else { later.clone() });
+            evidence.read_state(&saved, &later.migrated_like(&saved));
         }
         self.deleted.iter().for_each(|subject| evidence.revoke(*subject));
     }
@@ -212,7 +212,7 @@ impl Source {
 fn has_rows_of(state: &State, piece: &Piece, has_refusal: bool) -> bool {
     let mut expected = state.clone();
     expected.overwrite(&piece.rows(), piece.position);
-    let expected = if expected.needs_conversion() { expected.migrated() } else { expected };
+    let expected = expected.migrated_like(state);
     let exists_alike = |row: &RowChange| {
         Table::from_number(row.table)
             .is_some_and(|table| state.stored(table, &row.key).is_some() == row.value.is_some())

@@ -10,9 +10,7 @@ use crate::{Bench, configuration, names, people, secret};
 
 pub fn administrator(bench: &mut Bench) {
     let n = bench.n;
-    bench.replica = Replica::of_version(3);
     let owner = bench.owner.clone();
-    bench.prepare(owner.clone(), apply(group_objects()));
     bench.configure(names("team", n / 10).iter().map(|name| format!("{{kind: Group, name: {name}}}")));
     let apps = || (0..n).map(|at| segment(&format!("app{at}"), "corp.test", 2, 80, ""));
     bench.keep("Apply: create n applications", owner.clone(), configuration(apps()));
@@ -20,7 +18,6 @@ pub fn administrator(bench: &mut Bench) {
     bench.keep("Apply: create n policies", owner.clone(), apply(permits.clone()));
     let wide = format!("{{kind: Policy, name: wide, deny: {{users: [{}]}}}}", names("u", n / 10).join(","));
     bench.keep("Apply: create a deny that names n/10 users", owner.clone(), configuration([wide]));
-    bench.keep("RaiseMinVersion: n policies", owner.clone(), Body::RaiseMinVersion(RaiseMinVersion { version: 4 }));
     bench.measure(
         "Apply: change one of n applications",
         owner.clone(),

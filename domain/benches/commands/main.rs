@@ -65,7 +65,6 @@ fn is_measured(body: &Body) -> bool {
     match body {
         Apply(_)
         | Publish(_)
-        | RaiseMinVersion(_)
         | RewindTime(_)
         | RecoverFromTheft(_)
         | SetLimit(_)
@@ -122,6 +121,8 @@ fn is_measured(body: &Body) -> bool {
         RegisterClient(_) | PutBroker(_) | Revoke(_) | PutSealingKey(_) | ShareSecretKey(_) | ChangeCa(_)
         | ShareChallenge(_) | LogOutBrowser(_) | Disable(_) | RequestAccess(_) | AnswerAccess(_) | AddPhone(_)
         | ChangePasskeys(_) | ChangePassword(_) | ApproveDevice(_) | RevokePortalToken(_) => false,
+        // Depends on the migration of a later release.
+        RaiseMinVersion(_) => false,
         // At most six keys.
         AddServerKey(_) | SwitchServerKey(_) | DropServerKey(_) => false,
         // A few rows, and the binding of a new workload that `CreateEnrolKey` measures.

@@ -154,7 +154,6 @@ pub fn directory(bench: &mut Bench) {
 /// n users, each with a device, a login, a refresh token and a one-time code.
 pub fn logins(bench: &mut Bench) {
     let n = bench.n;
-    bench.replica = Replica::of_version(3);
     let owner = bench.owner.clone();
     let directory = bench.configure([PROVIDER])[0];
     for body in testing::first_cluster_key() {
@@ -172,7 +171,6 @@ pub fn logins(bench: &mut Bench) {
         logins.extend(bench.prepare(Actor::BROKER, on_device(bench, at)));
         bench.prepare(owner.clone(), crate::machines::key(EnrolKind::Device, &format!("u{at}"), at));
     }
-    bench.keep("RaiseMinVersion: n logins", owner.clone(), Body::RaiseMinVersion(RaiseMinVersion { version: 4 }));
     bench.measure("LogIn: next to n logins", Actor::BROKER, on_device(bench, 7));
     bench.measure(
         "LogOut: refused by the provider",

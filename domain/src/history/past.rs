@@ -82,7 +82,7 @@ pub fn state_at(present: &State, at_ms: u64, records: impl Iterator<Item = Vec<u
     let mut past = present.as_of(at_ms);
     undo.apply(&mut past);
     past.meta.history = Some(chain.head);
-    Ok(if past.needs_conversion() { past.migrated() } else { past })
+    Ok(past.migrated_like(present))
 }
 
 impl<I: Iterator<Item = Vec<u8>>> Chain<I> {

@@ -1,8 +1,9 @@
 use super::*;
-use crate::command::{Actor, Body, DeleteUser, RaiseMinVersion, RewindTime, SetEndDate};
+use crate::command::{Actor, Body, DeleteUser, RewindTime, SetEndDate};
 use crate::decide::{BeginEpoch, Beyond};
 use crate::policy::period::{self, Period};
-use crate::rows::User;
+use crate::migrate::Tail;
+use crate::rows::{Cluster, User};
 use crate::testing::{self, Replica};
 use crate::{Changes, State};
 
@@ -22,16 +23,18 @@ fn user_at(replica: &mut Replica, now_ms: u64, name: &str) -> crate::Id {
 }
 
 #[test]
-fn history_begins_when_version_5_is_finalised() {
-    let mut replica = Replica::of_version(4);
+fn a_state_from_before_a_conversion_is_migrated() {
+    let mut replica = Replica::new();
     user_at(&mut replica, 2_000_000, "ann");
-    assert_eq!(users_at(&replica, 2_000_000), Err(Unknown::NotRecorded));
-    replica.now_ms = 3_000_000;
-    replica.done(replica.owner(), Body::RaiseMinVersion(RaiseMinVersion { version: 5 }));
+    replica.state.put(&Cluster { version: 5, ..replica.state.cluster().unwrap() });
+    replica.state.meta.time_ms = 3_000_000;
+    let (converted, changes) = Tail::begin(replica.state.clone(), Vec::new()).end(testing::NODE).unwrap();
+    replica.state = converted;
+    replica.changes.append(changes);
     user_at(&mut replica, 4_000_000, "bob");
-    assert_eq!(users_at(&replica, 2_999_999), Err(Unknown::NotBegun(3_000_000)));
-    assert_eq!(users_at(&replica, 3_999_999).unwrap(), ["ann"]);
-    assert_eq!(users_at(&replica, 4_000_000).unwrap(), ["ann", "bob"]);
+    assert_eq!(users_at(&replica, 2_999_999).unwrap(), ["ann"]);
+    let past = state_at(&replica.state, 2_999_999, records(&replica, &replica.state)).unwrap();
+    assert_eq!(past.version(), replica.state.version());
 }
 
 #[test]

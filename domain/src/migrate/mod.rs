@@ -38,6 +38,11 @@ impl State {
         state.migrate_quietly(&mut Changes::default());
         state
     }
+
+    /// An earlier state, migrated if the present one has been since.
+    pub fn migrated_like(&self, present: &Self) -> Self {
+        if self.version() < present.version() { self.migrated() } else { self.clone() }
+    }
 }
 
 /// Takes the rows from the version in `cluster` to `version`, which is one that this build runs.

@@ -8,7 +8,8 @@ use crate::rows::{Account, Directory, Group, Login, Policy, PortalToken, Referen
 use crate::spec::{Key, Kind, Object};
 use crate::state::{IndexKey, Table};
 use crate::testing::{Replica, apply, objects, put};
-use crate::{Body, Id, RejectedCode, policy};
+use crate::decide::VERSION;
+use crate::{Actor, Body, Id, RejectedCode, policy};
 
 /// Removes what the migrations after `version` add.
 fn downgrade(replica: &mut Replica, version: u32) {

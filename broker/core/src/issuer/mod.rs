@@ -31,7 +31,7 @@ use parking_lot::{Mutex, RwLock};
 use rcgen::{KeyPair, SanType};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use selvedge_domain::command::{CertificateIssued, Subject};
-use selvedge_domain::{Body, State};
+use selvedge_domain::{Body};
 use selvedge_proto::identity::{self, Anchors, Kind, Role, SpiffeId};
 use selvedge_proto::{private_file, tls};
 use zeroize::Zeroizing;
