@@ -444,6 +444,11 @@ impl Cluster {
         self.core.published.hashes_from(index)
     }
 
+    /// How many entries this process has found void. Each one is a bug in the leader that decided it.
+    pub fn void_entries(&self) -> u64 {
+        self.core.published.void_entries()
+    }
+
     /// The cluster as seen from this broker.
     pub fn status(&self) -> Status {
         status(&self.core)

@@ -6,15 +6,15 @@ use futures::StreamExt as _;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use selvedge_cluster::{Cluster, Error, Frame, ProposeError};
-use selvedge_domain::command::{CreateToken, RemoveBroker, ReplaceUser};
+use selvedge_domain::command::{CreateToken, DeleteUser, RemoveBroker, ReplaceUser};
 use selvedge_domain::rows::User;
-use selvedge_domain::{Asker, Body, Id, State};
+use selvedge_domain::{Asker, Body, Id, RejectedCode, State};
 
 use super::machine::{KEYS, description, directory, owner, user};
 use super::network::{digest, host};
 use super::testbed::Testbed;
 use super::{Bug, Change, Order};
-use selvedge_chaos::check::{Attempt, Seen};
+use selvedge_chaos::check::{Attempt, Precondition, Seen};
 
 const WRITERS: u64 = 2;
 const READ_WAIT: Duration = Duration::from_secs(2);
@@ -51,7 +51,8 @@ impl Client {
                         self.enforce(position).await;
                     }
                 }
-                8..50 => drop(self.new_write().await),
+                8..32 => drop(self.new_write().await),
+                32..50 => self.conditional_write().await,
                 50..58 => self.token().await,
                 58..66 => self.orphan().await,
                 _ => drop(self.read().await),
@@ -80,6 +81,20 @@ impl Client {
         self.write(op).await
     }
 
+    /// Writes a register unless it changes first. The leader refuses the write if another one wins the race.
+    async fn conditional_write(&mut self) {
+        let key = self.rng.random_range(0..KEYS);
+        let state = self.cluster.state();
+        let id = self.testbed.ready(|ready| ready.keys.get(key).copied());
+        let Some(user) = id.and_then(|id| state.by_id::<User>(id)) else { return };
+        let op = self.testbed.history(|history| {
+            let op = history.new_write(key);
+            history.writes[op].precondition = Some(Precondition { position: state.position(), version: user.version });
+            op
+        });
+        self.write(op).await;
+    }
+
     /// Retries, through this broker, a write whose client has died.
     async fn orphan(&mut self) {
         if let Some(op) = self.testbed.history(|history| history.adopt()) {
@@ -101,14 +116,16 @@ impl Client {
             if self.testbed.bottlenecks(|all| all.is_any(now_us)) && self.rng.random_bool(0.2) {
                 fields.attributes = format!("{{\"title\":\"{}\"}}", "x".repeat(self.rng.random_range(1_000..8_000)));
             }
-            let body = Body::ReplaceUser(ReplaceUser { id, version: None, fields });
+            let version = self.testbed.history(|history| history.writes[op].precondition).map(|seen| seen.version);
+            let body = Body::ReplaceUser(ReplaceUser { id, version, fields });
             let idempotency = (self.testbed.bug() != Bug::RetriesAreNew).then(|| key_of(&value));
             let answer = self.propose(&value, asker, body, idempotency).await;
             self.testbed.history(|history| history.answer(op, answer));
-            if let Attempt::Done(position) = answer {
-                return Some(position);
+            match answer {
+                Attempt::Done(position) => return Some(position),
+                Attempt::Refused(_) => return None,
+                Attempt::Maybe | Attempt::Never => tokio::time::sleep(RETRY).await,
             }
-            tokio::time::sleep(RETRY).await;
         }
         None
     }
@@ -122,10 +139,14 @@ impl Client {
             Ok(done) => Attempt::Done(done.position),
             Err(ProposeError::Unknown) => Attempt::Maybe,
             Err(ProposeError::Busy { .. } | ProposeError::NoRoom | ProposeError::Unavailable) => Attempt::Never,
+            Err(ProposeError::Refused(refused)) if refused.code == RejectedCode::VersionMismatch => {
+                self.testbed.happened("write refused");
+                Attempt::Refused(self.testbed.applied_anywhere())
+            }
             // A removed broker may no longer make proposals.
             Err(ProposeError::Refused(_)) if self.testbed.is_removed(self.node) => Attempt::Never,
             Err(ProposeError::Refused(refused)) => {
-                // Each write has a unique value and is permitted, so it must not be refused.
+                // Each write has a unique value and is permitted, so nothing else may refuse it.
                 self.testbed.violated(format!("I2: `{what}` was refused: {refused}"));
                 Attempt::Never
             }
@@ -149,6 +170,7 @@ impl Client {
                     self.testbed.history(|history| history.token_made(name, position));
                     return;
                 }
+                Attempt::Refused(_) => return self.testbed.violated(format!("I2: `{name}` was refused")),
                 Attempt::Maybe | Attempt::Never => tokio::time::sleep(RETRY).await,
             }
         }
@@ -249,14 +271,8 @@ async fn operate(testbed: Testbed, node: u64, cluster: Cluster) {
     loop {
         tokio::time::sleep(RETRY).await;
         match testbed.next_order(node) {
-            Some(Order::Transfer) => {
-                let Some(owner) = owner(&cluster.state()) else { continue };
-                let result = cluster.transfer_leader(&owner, None).await;
-                if result.is_ok() {
-                    testbed.happened("leadership handed over");
-                }
-                testbed.trace(format_args!("{} hands over: {:?}", host(node), result.err().map(|e| e.to_string())));
-            }
+            Some(Order::Transfer { back_after_ms }) => transfer(&testbed, node, &cluster, back_after_ms).await,
+            Some(Order::Revoke) => revoke(&testbed, node, &cluster).await,
             None => {}
         }
         if let Some(change) = testbed.next_change(node) {
@@ -267,6 +283,42 @@ async fn operate(testbed: Testbed, node: u64, cluster: Cluster) {
             }
             testbed.changed(result.is_ok().then_some(change));
         }
+    }
+}
+
+/// Hands the leadership over, and asks for it back after some time, if one is given.
+async fn transfer(testbed: &Testbed, node: u64, cluster: &Cluster, back_after_ms: Option<u64>) {
+    let Some(owner) = owner(&cluster.state()) else { return };
+    let result = cluster.transfer_leader(&owner, None).await.map_err(|error| error.to_string());
+    testbed.trace(format_args!("{} hands over: {result:?}", host(node)));
+    if result.is_err() {
+        return;
+    }
+    testbed.happened("leadership handed over");
+    let Some(back_after_ms) = back_after_ms else { return };
+    tokio::time::sleep(Duration::from_millis(back_after_ms)).await;
+    let has_lost = !cluster.leads();
+    let result = cluster.transfer_leader(&owner, Some(node)).await.map_err(|error| error.to_string());
+    testbed.trace(format_args!("{} asks to lead again: {result:?}", host(node)));
+    if has_lost && result.is_ok() {
+        testbed.happened("leadership handed back");
+    }
+}
+
+/// Deletes a user, and keeps trying until that is enforced everywhere.
+async fn revoke(testbed: &Testbed, node: u64, cluster: &Cluster) {
+    let id = testbed.ready(|ready| ready.leaver).expect("faults start after the setup");
+    let body = Body::DeleteUser(DeleteUser { id, version: None });
+    loop {
+        if let Some(asker) = directory(&cluster.state())
+            && let Ok(done) = cluster.propose(asker, body.clone(), Some(key_of("revocation"))).await
+            && cluster.enforced(done.position, ENFORCED_WAIT).await.complete
+        {
+            testbed.trace(format_args!("{} enforced the revocation at {}", host(node), done.position));
+            testbed.history(|history| history.enforced_everywhere(done.position));
+            return testbed.set_revoking(false);
+        }
+        tokio::time::sleep(RETRY).await;
     }
 }
 

@@ -2,33 +2,39 @@
 //!
 //! The brokers are real: `cluster`'s code for log, apply, lease and proposals runs on `storage`'s memory engine, and
 //! they call each other through gRPC over turmoil's TCP. Only the clocks, the network below gRPC, the disks below the
-//! engine's interface and the randomness come from the seed. In the first phase of a run, faults are injected and only
-//! safety is checked; then everything is healed, and the cluster must serve again within a bound.
+//! engine's interface, the randomness and the differences between the brokers' rules come from the seed. In the first
+//! phase of a run, faults are injected and only safety is checked; then everything is healed, and the cluster must serve
+//! again within a bound.
 //!
 //! **Invariant:** a seed determines its run: repeated runs record the same trace, byte for byte.
 
 mod bottleneck;
 mod client;
 mod clock;
+mod damage;
 mod engine;
 mod machine;
 mod monotonic;
 mod network;
+mod rules;
 mod schedule;
 mod testbed;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, UNIX_EPOCH};
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
+use selvedge_cluster::DECIDE_TIMEOUT;
 use selvedge_storage::engine::mem::Disk;
 use selvedge_storage::log::Log;
 use turmoil::Sim;
 
+use damage::Condition;
 use network::{digest, host};
-use schedule::{Loss, Planned, Target, Trouble};
+use schedule::{Loss, Planned, Script, Target, Trouble};
 use selvedge_chaos::check::{self, Hashes};
 use testbed::Testbed;
 
@@ -41,6 +47,8 @@ pub const SAFETY_MS: u64 = 12_000;
 /// Time limit for recovery after healing: an election, the time until a dead connection is given up, the full duration
 /// of a proposal that started earlier, and a lease.
 const LIVENESS_MS: u64 = 25_000;
+/// Time limit after healing for a revocation: a leader that hangs is replaced, and the cluster recovers.
+const REVOCATION_MS: u64 = DECIDE_TIMEOUT.as_millis() as u64 + LIVENESS_MS;
 /// Longer than any run.
 const RUN_MS_MAX: u64 = 3_600_000;
 /// Time limit after healing for the administrator's changes: a join may have started earlier, at a broker that could
@@ -50,7 +58,7 @@ const CHANGES_MS: u64 = 90_000;
 const LOOK_MS: u64 = 5;
 const LATENCY_MS: (u64, u64) = (1, 8);
 
-/// A bug planted to check that it is found.
+/// A bug planted to check that it is found. Those in the brokers' own code need the feature `planted-bugs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
     /// Nothing.
@@ -63,6 +71,30 @@ pub enum Bug {
     RetriesAreNew,
     /// One machine's clocks run at less than half speed, although a deviation of at most 5 % is assumed.
     ClockTooSlow,
+    /// A broker that leads again continues from the state that it had decided before.
+    HeadOutlivesLeadership,
+    /// The leader builds on an entry that Raft has refused.
+    NoBarrierAfterRefusedWrite,
+    /// The leader answers a refusal before its entry is committed.
+    RefusalsSkipTheLog,
+    /// A follower skips an entry whose hash differs, instead of stopping.
+    FollowersSkipWhatDiffers,
+    /// A leader that never finishes deciding keeps leading.
+    HangingLeaderStays,
+}
+
+impl Bug {
+    /// Its name for [`selvedge_cluster::planted`], if it is in the brokers' own code.
+    fn name_in_brokers(self) -> Option<&'static str> {
+        match self {
+            Self::None | Self::LogIsNotSynced | Self::ReadsAskNobody | Self::RetriesAreNew | Self::ClockTooSlow => None,
+            Self::HeadOutlivesLeadership => Some("head-outlives-leadership"),
+            Self::NoBarrierAfterRefusedWrite => Some("no-barrier-after-refused-write"),
+            Self::RefusalsSkipTheLog => Some("refusals-skip-the-log"),
+            Self::FollowersSkipWhatDiffers => Some("followers-skip-what-differs"),
+            Self::HangingLeaderStays => Some("hanging-leader-stays"),
+        }
+    }
 }
 
 /// The result of a run.
@@ -77,7 +109,7 @@ pub struct Outcome {
 }
 
 /// Events that must occur in some run of many; otherwise the runs prove too little.
-pub const KINDS: [&str; 21] = [
+pub const KINDS: [&str; 26] = [
     "process killed",
     "power lost",
     "all down at once",
@@ -92,6 +124,11 @@ pub const KINDS: [&str; 21] = [
     "slow syncs",
     "wall clock stepped",
     "leadership handed over",
+    "leadership handed back",
+    "distant leader",
+    "write refused",
+    "damaged broker stopped",
+    "hanging leader stopped",
     "learner joined",
     "voter joined",
     "voter removed",
@@ -125,7 +162,8 @@ pub struct Counts {
 /// An order for the operator of a broker.
 #[derive(Clone, Copy, Debug)]
 enum Order {
-    Transfer,
+    Transfer { back_after_ms: Option<u64> },
+    Revoke,
 }
 
 /// A membership change that the administrator retries, through any broker, until it succeeds.
@@ -147,9 +185,19 @@ pub fn run(seed: u64, bug: Bug) -> Outcome {
 /// Like [`run`], but heals everything after `faults_ms`.
 pub fn run_for(seed: u64, bug: Bug, faults_ms: u64) -> Outcome {
     let _stopped = monotonic::Stopped::now();
+    #[cfg(feature = "planted-bugs")]
+    selvedge_cluster::planted::set_on_this_thread(bug.name_in_brokers());
+    assert!(
+        bug.name_in_brokers().is_none_or(selvedge_cluster::planted::is),
+        "{bug:?} needs the feature `planted-bugs`"
+    );
     let mut draws = rng(seed, 0);
-    let brokers = if draws.random_bool(0.3) { 5 } else { 3 };
-    let mut plan = schedule::plan(&mut draws, brokers, bug);
+    let script = Script::of(seed, bug);
+    let brokers = if script.is_none() && draws.random_bool(0.3) { 5 } else { 3 };
+    let mut plan = match script {
+        Some(script) => script.plan(&mut draws),
+        None => schedule::plan(&mut draws, brokers, bug),
+    };
     plan.reverse();
     let added = plan.iter().filter(|(_, trouble)| matches!(trouble, Trouble::Add { .. })).count();
     let testbed = Testbed::new(seed, brokers, added as u64, bug);
@@ -219,6 +267,15 @@ impl Run<'_> {
             self.trouble(begin_ms);
         }
         self.heal();
+        if !self.until("I15: a revocation is enforced", REVOCATION_MS, |run| !run.testbed.is_revoking()) {
+            return;
+        }
+        let have_stopped = |run: &Self| {
+            run.testbed.machines().into_iter().all(|node| !run.testbed.is_damaged(node) && !run.testbed.hangs(node))
+        };
+        if !self.until("I15: a broker that hangs or is damaged stops", LIVENESS_MS, have_stopped) {
+            return;
+        }
         if !self.until("I10: the membership changes are complete", CHANGES_MS, |run| run.testbed.is_settled()) {
             return;
         }
@@ -276,6 +333,12 @@ impl Run<'_> {
 
     /// Records what can be observed of the brokers from outside.
     fn look(&mut self) {
+        // A broker that detects damage while it starts is not among the running ones.
+        for node in self.testbed.machines() {
+            if *self.testbed.machine(node).condition.lock() == Condition::Detected {
+                self.crash(node, Loss::Process, 200);
+            }
+        }
         for (node, running) in self.testbed.running() {
             if running.fatal.is_some() {
                 // A broker that was removed does not restart.
@@ -283,6 +346,8 @@ impl Run<'_> {
                 continue;
             }
             let cluster = &running.cluster;
+            // A damaged broker differs from the others until it stops, but its lease must still be right.
+            let is_intact = !self.testbed.is_damaged(node);
             let mut upto = running.compared;
             for at in cluster.hashes(running.compared) {
                 upto = at.index + 1;
@@ -293,7 +358,9 @@ impl Run<'_> {
                     host(node),
                     at.index
                 ));
-                self.testbed.history(|history| history.applied(node, at.index, hashes));
+                if is_intact {
+                    self.testbed.history(|history| history.applied(node, at.index, hashes));
+                }
             }
             let status = cluster.status();
             if running.purged.is_some() && status.purged > running.purged {
@@ -305,6 +372,9 @@ impl Run<'_> {
             let open = cluster.lease().open();
             self.testbed.history(|history| {
                 history.in_term(node, running.boot, status.term);
+                if is_intact {
+                    history.found_void(node, cluster.void_entries());
+                }
                 if open {
                     history.serves(node, status.position);
                     history.holds_lease(node, enforces);
@@ -339,6 +409,10 @@ impl Run<'_> {
             Target::Node(node) => Some(node),
             Target::Leader => {
                 self.testbed.running().into_iter().find(|(_, it)| it.cluster.leads()).map(|(node, _)| node)
+            }
+            Target::Follower => {
+                let mut running = self.testbed.running().into_iter();
+                running.find(|(node, it)| !it.cluster.leads() && !self.testbed.is_damaged(*node)).map(|(node, _)| node)
             }
         }
     }
@@ -386,11 +460,13 @@ impl Run<'_> {
                     self.cut(now_ms + for_ms, |_, b| b == node);
                 }
             }
-            Trouble::Slow { a, b, latency_ms, for_ms } if a != b => {
-                self.sim.set_link_latency(host(a), host(b), Duration::from_millis(latency_ms));
-                self.slow.push((now_ms + for_ms, a, b));
+            Trouble::Slow { a, b, latency_ms, for_ms } => self.lengthen(a, b, latency_ms, now_ms + for_ms),
+            Trouble::Distant { latency_ms, for_ms } => {
+                let Some(node) = self.target(Target::Leader) else { return };
+                for other in self.testbed.machines() {
+                    self.lengthen(node, other, latency_ms, now_ms + for_ms);
+                }
             }
-            Trouble::Slow { .. } => {}
             Trouble::Limited { whom, to, limit, for_ms } => {
                 let Some(node) = self.target(whom) else { return };
                 for other in to.map_or_else(|| self.testbed.machines(), |other| vec![other]) {
@@ -404,9 +480,27 @@ impl Run<'_> {
                 }
             }
             Trouble::WallClock { whom, by_ms } => self.testbed.step_clock(whom, by_ms),
-            Trouble::Transfer => {
+            Trouble::Transfer { back_after_ms } => {
                 if let Some(node) = self.target(Target::Leader) {
-                    self.testbed.give_order(node, Order::Transfer);
+                    self.testbed.give_order(node, Order::Transfer { back_after_ms });
+                }
+            }
+            Trouble::Damage { down_ms } => {
+                let Some(node) = self.target(Target::Follower) else { return };
+                self.crash(node, Loss::Power(100), down_ms);
+                let machine = self.testbed.machine(node);
+                damage::inflict(&machine.state);
+                *machine.condition.lock() = Condition::Damaged;
+            }
+            Trouble::Hang => {
+                if let Some(node) = self.target(Target::Leader) {
+                    self.testbed.machine(node).hangs.store(true, Ordering::Relaxed);
+                }
+            }
+            Trouble::Revoke { through } => {
+                if let Some(node) = self.target(through) {
+                    self.testbed.set_revoking(true);
+                    self.testbed.give_order(node, Order::Revoke);
                 }
             }
             Trouble::Add { voter } => {
@@ -458,7 +552,19 @@ impl Run<'_> {
                 Loss::Power(percent) => unsynced * percent / 100,
             });
         }
+        let mut condition = machine.condition.lock();
+        if *condition == Condition::Detected {
+            damage::repair(&machine.state);
+            *condition = Condition::Intact;
+        }
         self.restarts.insert(node, self.now_ms() + down_ms);
+    }
+
+    fn lengthen(&mut self, a: u64, b: u64, latency_ms: u64, until_ms: u64) {
+        if a != b {
+            self.sim.set_link_latency(host(a), host(b), Duration::from_millis(latency_ms));
+            self.slow.push((until_ms, a, b));
+        }
     }
 
     fn cut(&mut self, until_ms: u64, cut: impl Fn(u64, u64) -> bool) {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rand::RngExt as _;
-use selvedge_cluster::{Blocking, Cluster, Fatal, LogLimits, Options, Preset, ProposeError};
+use selvedge_cluster::{Blocking, Cluster, Error, Fatal, LogLimits, Options, Preset, ProposeError};
 use selvedge_domain::command::{InitCluster, PutBroker, PutDirectory, UserFields};
 use selvedge_domain::rows::{BrokerRole, Directory, Token};
 use selvedge_domain::state::IndexKey;
@@ -16,8 +16,11 @@ use selvedge_storage::DataDir;
 use selvedge_storage::engine::Engine;
 use selvedge_storage::log::Driver;
 
+use super::damage::Condition;
 use super::engine::Forgetful;
 use super::network::{SimNetwork, TRUST_DOMAIN, address, host};
+use super::rules::DivergentRules;
+use super::schedule::Script;
 use super::testbed::{Noting, Running, Testbed};
 use super::{Bug, client};
 
@@ -42,7 +45,10 @@ pub(super) async fn run(testbed: Testbed, node: u64) -> turmoil::Result {
     let cluster = match start(&testbed, node, boot).await {
         Ok(cluster) => cluster,
         Err(error) => {
-            testbed.violated(format!("{} cannot start: {error}", host(node)));
+            match error.downcast_ref() {
+                Some(Error::Fatal(misfit @ Fatal::Misfit { .. })) => must_stop(&testbed, node, misfit),
+                _ => testbed.violated(format!("{} cannot start: {error}", host(node))),
+            }
             return std::future::pending().await;
         }
     };
@@ -60,9 +66,29 @@ pub(super) async fn run(testbed: Testbed, node: u64) -> turmoil::Result {
             fatal.await
         }
     };
+    must_stop(&testbed, node, &stopped);
+    // The harness ends the process.
+    std::future::pending().await
+}
+
+/// Records why a broker stops, and checks that a fault justifies it.
+fn must_stop(testbed: &Testbed, node: u64, stopped: &Fatal) {
     testbed.trace(format_args!("{} must stop: {stopped}", host(node)));
     let wrong = match stopped {
-        Fatal::StateDiffers { .. } | Fatal::Enforcing { .. } => true,
+        Fatal::Misfit { .. } | Fatal::StateDiffers { .. } if testbed.is_damaged(node) => {
+            *testbed.machine(node).condition.lock() = Condition::Detected;
+            testbed.happened("damaged broker stopped");
+            false
+        }
+        Fatal::Deciding if testbed.hangs(node) => {
+            testbed.happened("hanging leader stopped");
+            false
+        }
+        Fatal::Misfit { .. }
+        | Fatal::StateDiffers { .. }
+        | Fatal::StateDamaged { .. }
+        | Fatal::Deciding
+        | Fatal::Enforcing { .. } => true,
         Fatal::Removed => !testbed.is_removed(node),
         _ => false,
     };
@@ -70,8 +96,6 @@ pub(super) async fn run(testbed: Testbed, node: u64) -> turmoil::Result {
         testbed.violated(format!("{} must stop: {stopped}", host(node)));
     }
     testbed.must_stop(node, stopped.to_string());
-    // The harness ends the process.
-    std::future::pending().await
 }
 
 async fn start(testbed: &Testbed, node: u64, boot: u64) -> Result<Cluster, Box<dyn std::error::Error>> {
@@ -82,11 +106,12 @@ async fn start(testbed: &Testbed, node: u64, boot: u64) -> Result<Cluster, Box<d
         log = Arc::new(Forgetful(log));
     }
     let mut rng = super::rng(testbed.seed(), (node << 32) | boot);
-    let limits = LogLimits {
-        snapshot_bytes: rng.random_range(4 << 10..32 << 10),
-        keep_entries: rng.random_range(5..60),
-        ..LogLimits::default()
-    };
+    let mut limits = LogLimits::default();
+    // A snapshot would repair the damage.
+    if Script::of(testbed.seed(), testbed.bug()) != Some(Script::DamagedFollower) {
+        limits.snapshot_bytes = rng.random_range(4 << 10..32 << 10);
+        limits.keep_entries = rng.random_range(5..60);
+    }
     let seed = rng.random();
     let rng = Mutex::new(rng);
     let slowed = testbed.clone();
@@ -104,7 +129,7 @@ async fn start(testbed: &Testbed, node: u64, boot: u64) -> Result<Cluster, Box<d
         transport: Arc::new(SimNetwork { testbed: testbed.clone(), node }),
         clock: Arc::new(machine.clock.clone()),
         seed: Some(seed),
-        rules: selvedge_cluster::OwnRules::shared(),
+        rules: Arc::new(DivergentRules::new(testbed, node, boot)),
         is_on_trial: false,
         blocking: Blocking::Inline(Arc::new(move |driver| drop(selvedge_proto::spawn(drive(driver, sync.clone()))))),
         enforcer: Arc::new(Noting {
@@ -177,7 +202,10 @@ async fn join(testbed: &Testbed, node: u64, cluster: &Cluster) {
             let made = until_done(cluster, || directory(&cluster.state()), Body::CreateUser(user(key, ""))).await;
             testbed.ready(|ready| ready.keys.extend(made));
         }
+        let leaver = UserFields { user_name: "leaver".to_owned(), ..user(0, "") };
+        let leaver = until_done(cluster, || directory(&cluster.state()), Body::CreateUser(leaver)).await;
         testbed.ready(|ready| {
+            ready.leaver = leaver.first().copied();
             ready.initialised = true;
             ready.voters = 1;
         });

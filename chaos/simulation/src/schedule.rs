@@ -18,12 +18,56 @@ const OFFSET_MS_MAX: i64 = 5_000;
 const OFFSET_MS_FAR: i64 = 90_000;
 const FAULTS: std::ops::Range<usize> = 5..12;
 const SLOW_FAULTS: std::ops::Range<usize> = 1..4;
+/// One-way latencies at which a round trip takes about as long as Raft's own lease on the leader lasts, 300 ms.
+const DISTANT_MS: std::ops::Range<u64> = 90..220;
+/// One seed in this many follows each script.
+const SCRIPTED_EVERY: u64 = 50;
+
+/// Fixed faults for three brokers, in place of random ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Script {
+    DamagedFollower,
+    HangingLeader,
+    DistantLeader,
+    ReturningLeader,
+}
+
+impl Script {
+    /// The script that a run follows, if any.
+    pub(super) fn of(seed: u64, bug: Bug) -> Option<Self> {
+        match (bug, seed % SCRIPTED_EVERY) {
+            (Bug::FollowersSkipWhatDiffers, _) | (Bug::None, 10) => Some(Self::DamagedFollower),
+            (Bug::HangingLeaderStays, _) | (Bug::None, 20) => Some(Self::HangingLeader),
+            (Bug::NoBarrierAfterRefusedWrite, _) | (Bug::None, 30) => Some(Self::DistantLeader),
+            (Bug::HeadOutlivesLeadership, _) | (Bug::None, 40) => Some(Self::ReturningLeader),
+            _ => None,
+        }
+    }
+
+    pub(super) fn plan(self, rng: &mut StdRng) -> Vec<Planned> {
+        // By then every broker has written its state.
+        let at_ms = rng.random_range(1_200..2_000);
+        match self {
+            // With the third broker down, no majority can report that the damaged one differs.
+            Self::DamagedFollower => vec![
+                (at_ms, Trouble::Damage { down_ms: 400 }),
+                (at_ms + 400, Trouble::Crash { whom: Target::Follower, loss: Loss::Process, down_ms: 8_000 }),
+                (at_ms + 400, Trouble::Revoke { through: Target::Leader }),
+            ],
+            Self::HangingLeader => vec![(at_ms, Trouble::Hang), (at_ms, Trouble::Revoke { through: Target::Follower })],
+            Self::DistantLeader => (0..3).map(|round| (at_ms + round * 3_500, distant(rng))).collect(),
+            Self::ReturningLeader => (0..4).map(|round| (at_ms + round * 2_500, transfer_and_back(rng))).collect(),
+        }
+    }
+}
 
 /// A machine, by number or by its role when the fault occurs.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Target {
     Node(u64),
     Leader,
+    /// The first one that runs, does not lead and is not damaged.
+    Follower,
 }
 
 /// What a crash leaves on the disks.
@@ -79,6 +123,11 @@ pub(super) enum Trouble {
         latency_ms: u64,
         for_ms: u64,
     },
+    /// All links of the leader are long. Raft refuses writes whenever its own lease has lapsed, and accepts later ones.
+    Distant {
+        latency_ms: u64,
+        for_ms: u64,
+    },
     /// The link to one other machine, or to all.
     Limited {
         whom: Target,
@@ -96,7 +145,20 @@ pub(super) enum Trouble {
         whom: u64,
         by_ms: i64,
     },
-    Transfer,
+    /// The leader hands over, and may ask for the leadership back.
+    Transfer {
+        back_after_ms: Option<u64>,
+    },
+    /// A follower loses power, and restarts with a damaged state.
+    Damage {
+        down_ms: u64,
+    },
+    /// The leader never finishes deciding its next commands.
+    Hang,
+    /// An administrator deletes a user, and waits until that is enforced everywhere.
+    Revoke {
+        through: Target,
+    },
     /// An administrator adds the next waiting machine.
     Add {
         voter: bool,
@@ -124,7 +186,10 @@ impl Trouble {
             Self::Limited { .. } => "large packets dropped",
             Self::SlowSyncs { .. } => "slow syncs",
             Self::WallClock { .. } => "wall clock stepped",
-            Self::Transfer | Self::Add { .. } | Self::Remove { .. } => "change requested",
+            Self::Distant { .. } => "distant leader",
+            Self::Damage { .. } => "state damaged",
+            Self::Hang => "leader hangs",
+            Self::Transfer { .. } | Self::Revoke { .. } | Self::Add { .. } | Self::Remove { .. } => "change requested",
         }
     }
 }
@@ -180,7 +245,7 @@ fn fault(rng: &mut StdRng, brokers: u64) -> Trouble {
     let node = |rng: &mut StdRng| rng.random_range(1..=brokers);
     let whom = |rng: &mut StdRng| if rng.random_bool(0.5) { Target::Leader } else { Target::Node(node(rng)) };
     let for_ms = |rng: &mut StdRng| rng.random_range(200..6_000);
-    match rng.random_range(0..100) {
+    match rng.random_range(0..116) {
         0..22 => Trouble::Crash { whom: whom(rng), loss: loss(rng), down_ms: rng.random_range(10..3_000) },
         22..29 => Trouble::CrashAll { loss: loss(rng), down_ms: rng.random_range(10..1_500) },
         29..37 => Trouble::Disk {
@@ -209,8 +274,18 @@ fn fault(rng: &mut StdRng, brokers: u64) -> Trouble {
             let by_ms = if rng.random_bool(0.3) { OFFSET_MS_FAR } else { rng.random_range(500..4_000) };
             Trouble::WallClock { whom: node(rng), by_ms: if rng.random_bool(0.5) { by_ms } else { -by_ms } }
         }
-        _ => Trouble::Transfer,
+        94..100 => Trouble::Transfer { back_after_ms: None },
+        100..108 => transfer_and_back(rng),
+        _ => distant(rng),
     }
+}
+
+fn transfer_and_back(rng: &mut StdRng) -> Trouble {
+    Trouble::Transfer { back_after_ms: Some(rng.random_range(50..1_000)) }
+}
+
+fn distant(rng: &mut StdRng) -> Trouble {
+    Trouble::Distant { latency_ms: rng.random_range(DISTANT_MS), for_ms: rng.random_range(1_500..3_000) }
 }
 
 /// A fault that leaves a link or a disk working, but slowly.

@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 
 use super::bottleneck::Bottlenecks;
 use super::clock::{Now, SimClock};
+use super::damage::Condition;
 use super::network::{Held, host};
 use super::{Bug, Change, Order};
 
@@ -40,6 +41,9 @@ pub(super) struct Machine {
     pub(super) clock: SimClock,
     /// The duration of a sync of the log, and until when it takes that long, milliseconds.
     pub(super) slow_syncs: Mutex<(u64, u64)>,
+    pub(super) condition: Mutex<Condition>,
+    /// Its current process never finishes deciding.
+    pub(super) hangs: AtomicBool,
 }
 
 #[derive(Default)]
@@ -66,6 +70,10 @@ struct Inner {
     happened: BTreeMap<&'static str, usize>,
     /// Progress of the initial setup.
     ready: Ready,
+    /// The newest position applied by a process that has ended.
+    applied_by_ended: Id,
+    /// An ordered revocation is not yet enforced everywhere.
+    is_revoking: bool,
 }
 
 type HeldInner = <Held as std::ops::Deref>::Target;
@@ -76,6 +84,8 @@ pub(super) struct Ready {
     pub(super) initialised: bool,
     pub(super) voters: usize,
     pub(super) keys: Vec<Id>,
+    /// The user whom a revocation deletes.
+    pub(super) leaver: Option<Id>,
 }
 
 /// A broker's process.
@@ -102,7 +112,15 @@ impl Testbed {
         let mut rng = super::rng(seed, 0xc10c);
         let machine = |node: u64| {
             let clock = super::schedule::clock(&mut rng, &now, bug, node);
-            (node, Machine { log: Disk::new(), state: Disk::new(), clock, slow_syncs: Mutex::default() })
+            let machine = Machine {
+                log: Disk::new(),
+                state: Disk::new(),
+                clock,
+                slow_syncs: Mutex::default(),
+                condition: Mutex::default(),
+                hangs: AtomicBool::new(false),
+            };
+            (node, machine)
         };
         let machines = (1..=brokers + waiting).map(machine).collect();
         // The directory holds only its own small files and received snapshots; memory is faster.
@@ -308,14 +326,40 @@ impl Testbed {
 
     /// Records that a process has ended, and releases what it held.
     pub(super) fn stopped(&self, node: u64) {
+        self.machine(node).hangs.store(false, Ordering::Relaxed);
+        let applied = self.applied_anywhere();
         let gone = {
             let mut inner = self.0.inner.lock();
+            inner.applied_by_ended = applied;
             inner.dying.remove(&node);
             inner.open.remove(&node);
             inner.changing_at.take_if(|at| *at == node);
             inner.running.remove(&node)
         };
         drop(gone);
+    }
+
+    /// The newest position that any broker has applied so far.
+    pub(super) fn applied_anywhere(&self) -> Id {
+        let inner = self.0.inner.lock();
+        let applied = inner.running.values().map(|running| running.cluster.state().position());
+        applied.fold(inner.applied_by_ended, Id::max)
+    }
+
+    pub(super) fn is_damaged(&self, node: u64) -> bool {
+        *self.machine(node).condition.lock() != Condition::Intact
+    }
+
+    pub(super) fn hangs(&self, node: u64) -> bool {
+        self.machine(node).hangs.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_revoking(&self, is_revoking: bool) {
+        self.0.inner.lock().is_revoking = is_revoking;
+    }
+
+    pub(super) fn is_revoking(&self) -> bool {
+        self.0.inner.lock().is_revoking
     }
 
     pub(super) fn must_stop(&self, node: u64, why: String) {

@@ -147,12 +147,12 @@ fn find(bug: Bug, invariant: &str, known_seed: u64, faults_ms: u64) {
 
 #[test]
 fn a_disk_that_lies_about_its_syncs_is_found() {
-    find(Bug::LogIsNotSynced, "", 3, sim::SAFETY_MS);
+    find(Bug::LogIsNotSynced, "", 4, sim::SAFETY_MS);
 }
 
 #[test]
 fn reads_that_do_not_ask_the_leader_are_found() {
-    find(Bug::ReadsAskNobody, "I3", 1, 1_000);
+    find(Bug::ReadsAskNobody, "I3", 3, 1_000);
 }
 
 #[test]
@@ -162,7 +162,37 @@ fn retries_that_are_new_requests_are_found() {
 
 #[test]
 fn a_clock_that_is_slower_than_any_lease_allows_is_found() {
-    find(Bug::ClockTooSlow, "I8", 1, sim::SAFETY_MS);
+    find(Bug::ClockTooSlow, "I8", 5, sim::SAFETY_MS);
+}
+
+#[cfg(feature = "planted-bugs")]
+#[test]
+fn a_head_that_outlives_its_leadership_is_found() {
+    find(Bug::HeadOutlivesLeadership, "I14", 1, sim::SAFETY_MS);
+}
+
+#[cfg(feature = "planted-bugs")]
+#[test]
+fn a_leader_that_builds_on_a_write_that_raft_refused_is_found() {
+    find(Bug::NoBarrierAfterRefusedWrite, "I14", 1, sim::SAFETY_MS);
+}
+
+#[cfg(feature = "planted-bugs")]
+#[test]
+fn refusals_that_skip_the_log_are_found() {
+    find(Bug::RefusalsSkipTheLog, "was refused, but nothing", 1, sim::SAFETY_MS);
+}
+
+#[cfg(feature = "planted-bugs")]
+#[test]
+fn a_follower_that_skips_an_entry_whose_hash_differs_is_found() {
+    find(Bug::FollowersSkipWhatDiffers, "I8", 2, sim::SAFETY_MS);
+}
+
+#[cfg(feature = "planted-bugs")]
+#[test]
+fn a_leader_that_hangs_and_stays_is_found() {
+    find(Bug::HangingLeaderStays, "I15: a revocation", 1, 2_000);
 }
 
 #[test]

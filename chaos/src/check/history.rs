@@ -13,6 +13,17 @@ pub enum Attempt {
     Maybe,
     /// Definitely not applied.
     Never,
+    /// Refused because the register has changed. No broker had applied more than this position when the answer arrived.
+    Refused(Id),
+}
+
+/// The condition of a write: the register has not changed since a client saw it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Precondition {
+    /// Position of the state that the client saw.
+    pub position: Id,
+    /// The register's version there.
+    pub version: u64,
 }
 
 /// A write of a unique value.
@@ -24,6 +35,10 @@ pub struct Write {
     pub value: String,
     /// Position and moment of its acknowledgement.
     pub acknowledged: Option<(Id, u64)>,
+    /// Set if the write is conditional.
+    pub precondition: Option<Precondition>,
+    /// Position and moment of its first refusal; see [`Attempt::Refused`].
+    pub refused: Option<(Id, u64)>,
     /// An attempt got no answer, or one that leaves the outcome unknown.
     pub unknown: bool,
     /// The broker at which an attempt is pending.
@@ -124,7 +139,15 @@ impl History {
     /// Adds a write to a register and returns its index.
     pub fn new_write(&mut self, key: usize) -> usize {
         let value = format!("write-{}", self.writes.len() + 1);
-        self.writes.push(Write { key, value, acknowledged: None, unknown: false, open_at: None });
+        self.writes.push(Write {
+            key,
+            value,
+            acknowledged: None,
+            precondition: None,
+            refused: None,
+            unknown: false,
+            open_at: None,
+        });
         self.writes.len() - 1
     }
 
@@ -152,6 +175,7 @@ impl History {
             }
             Attempt::Maybe => write.unknown = true,
             Attempt::Never => {}
+            Attempt::Refused(position) => write.refused = write.refused.or(Some((position, moment))),
         }
     }
 
@@ -196,6 +220,12 @@ impl History {
             // A row in which only other fields changed is not a new write of its value.
             (last.insert(*key, value) != Some(value)).then_some((*seq, *key, &**value))
         })
+    }
+
+    /// The sequence number of the first event after `position` that changed a register's version.
+    pub fn first_change(&self, key: usize, position: Id) -> Option<u64> {
+        let mut later = self.journal.range(position.seq + 1..);
+        later.find(|(_, seen)| seen.written.as_ref().is_some_and(|(changed, _)| *changed == key)).map(|(seq, _)| *seq)
     }
 
     /// The sequence number at which the follower of a broker continues.
@@ -251,6 +281,13 @@ impl History {
             let enforced = self.enforced;
             self.violations
                 .push(format!("I8: b{node} holds a lease at {enforces}, but {enforced} is enforced everywhere"));
+        }
+    }
+
+    /// I14: no entry is void.
+    pub fn found_void(&mut self, node: u64, void_entries: u64) {
+        if void_entries > 0 {
+            self.violations.push(format!("I14: b{node} found a committed entry void"));
         }
     }
 

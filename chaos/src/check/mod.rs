@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use selvedge_domain::Id;
 
-pub use history::{Attempt, Hashes, History, Read, Seen, Write};
+pub use history::{Attempt, Hashes, History, Precondition, Read, Seen, Write};
 
 /// Returns all violations, each with the name of its invariant.
 pub fn all(history: &History) -> Vec<String> {
@@ -18,6 +18,7 @@ pub fn all(history: &History) -> Vec<String> {
     violations.extend(acknowledged_is_not_lost(history));
     violations.extend(applied_once(history));
     violations.extend(reads_are_linearizable(history));
+    violations.extend(preconditions_are_linearizable(history));
     violations.extend(journal_is_whole(history));
     violations
 }
@@ -37,8 +38,8 @@ pub fn acknowledged_is_not_lost(history: &History) -> Vec<String> {
     lost_writes.chain(lost_tokens).collect()
 }
 
-/// I2: a write is in the journal at most once, never if every attempt was answered as not applied, and never without a
-/// request.
+/// I2: a write is in the journal at most once, never if an attempt was refused or all were answered as not applied, and
+/// never without a request.
 pub fn applied_once(history: &History) -> Vec<String> {
     let mut times: BTreeMap<&str, usize> = BTreeMap::new();
     for (_, _, value) in history.written() {
@@ -50,6 +51,7 @@ pub fn applied_once(history: &History) -> Vec<String> {
         .filter_map(|(value, times)| match asked.get(value) {
             None => Some(format!("I2: `{value}` was applied but never requested")),
             Some(_) if times > 1 => Some(format!("I2: `{value}` was applied {times} times")),
+            Some(write) if write.refused.is_some() => Some(format!("I2: `{value}` was applied but refused")),
             Some(write) if write.never() => Some(format!("I2: `{value}` was applied but answered as not applied")),
             Some(_) => None,
         })
@@ -57,7 +59,7 @@ pub fn applied_once(history: &History) -> Vec<String> {
 }
 
 /// I3: a read sees the last write before its position, and that position is not older than anything that had been
-/// acknowledged to a client, or read by one, when the read was invoked.
+/// acknowledged to a client, read by one, or revealed by a refusal when the read was invoked.
 pub fn reads_are_linearizable(history: &History) -> Vec<String> {
     let mut by_key: BTreeMap<usize, BTreeMap<u64, &str>> = BTreeMap::new();
     for (seq, key, value) in history.written() {
@@ -65,8 +67,13 @@ pub fn reads_are_linearizable(history: &History) -> Vec<String> {
     }
     // What clients knew, in order: (moment, position).
     let acknowledged = history.writes.iter().filter_map(|write| write.acknowledged.map(|(at, when)| (when, at)));
-    let mut known: Vec<(u64, Id)> =
-        acknowledged.chain(history.reads.iter().map(|read| (read.returned, read.position))).collect();
+    let revealed = history.writes.iter().filter_map(|write| {
+        let (position, when) = write.refused?;
+        let seq = history.first_change(write.key, write.precondition?.position)?;
+        Some((when, Id::new(position.epoch, seq)))
+    });
+    let read = history.reads.iter().map(|read| (read.returned, read.position));
+    let mut known: Vec<(u64, Id)> = acknowledged.chain(revealed).chain(read).collect();
     known.sort_unstable_by_key(|(when, _)| *when);
     let mut newest = Id::default();
     for (_, position) in &mut known {
@@ -89,6 +96,30 @@ pub fn reads_are_linearizable(history: &History) -> Vec<String> {
         if read.value != expected {
             let (key, position, value) = (read.key, read.position, &read.value);
             violations.push(format!("I3: a read of {key} at {position} saw `{value}`, not `{expected}`"));
+        }
+    }
+    violations
+}
+
+/// I3: a conditional write is applied only if its register is unchanged, and refused only for a change that was committed
+/// before the answer.
+pub fn preconditions_are_linearizable(history: &History) -> Vec<String> {
+    let at: BTreeMap<&str, u64> = history.written().map(|(seq, _, value)| (value, seq)).collect();
+    let mut violations = Vec::new();
+    for write in &history.writes {
+        let value = &write.value;
+        let change = write.precondition.and_then(|seen| history.first_change(write.key, seen.position));
+        if let (Some(change), Some(seq)) = (change, at.get(&**value))
+            && change < *seq
+        {
+            violations.push(format!("I3: `{value}` was applied at {seq}, although its register changed at {change}"));
+        }
+        // A run that ends early lacks the end of its journal.
+        if let Some((position, _)) = write.refused
+            && history.journal.contains_key(&position.seq)
+            && change.is_none_or(|change| change > position.seq)
+        {
+            violations.push(format!("I3: `{value}` was refused, but nothing up to {position} justifies that"));
         }
     }
     violations

@@ -87,6 +87,65 @@ fn a_read_that_was_invoked_before_the_write_was_acknowledged_may_miss_it() {
     assert_eq!(found(&history), "");
 }
 
+/// Starts a write on the condition that register 0 has not changed since `seq`.
+fn conditional(history: &mut History, seq: u64) -> usize {
+    let op = history.new_write(0);
+    history.writes[op].precondition = Some(Precondition { position: id(seq), version: seq });
+    history.invoke(op, 1);
+    op
+}
+
+#[test]
+fn a_refusal_needs_a_change_that_was_committed_before_its_answer() {
+    let refused = |seen, committed| {
+        let mut history = sound();
+        history.saw(1, id(2), put(1, "write-2"));
+        let other = history.new_write(1);
+        history.answer(other, Attempt::Maybe);
+        let op = conditional(&mut history, seen);
+        history.answer(op, Attempt::Refused(id(committed)));
+        history
+    };
+    assert_eq!(found(&refused(0, 1)), "");
+    let mut history = refused(1, 2);
+    assert!(found(&history).starts_with("I3: `write-3` was refused"), "only another register changed");
+    history.saw(1, id(3), put(0, "write-1"));
+    assert!(found(&history).starts_with("I3: `write-3` was refused"), "its register changed too late");
+}
+
+#[test]
+fn a_read_that_misses_the_reason_for_an_earlier_refusal_is_found() {
+    let mut history = sound();
+    history.saw(1, id(2), put(0, "write-1"));
+    let op = conditional(&mut history, 1);
+    history.answer(op, Attempt::Refused(id(2)));
+    assert_eq!(found(&history), "");
+    let invoked = history.tick();
+    history.read(0, "write-1".to_owned(), id(1), invoked);
+    assert!(found(&history).contains("invoked when 1-2 was known"), "{}", found(&history));
+}
+
+#[test]
+fn a_write_that_was_applied_despite_a_refusal_or_its_precondition_is_found() {
+    let mut history = sound();
+    let op = conditional(&mut history, 0);
+    history.answer(op, Attempt::Maybe);
+    history.answer(op, Attempt::Refused(id(1)));
+    history.saw(1, id(2), put(0, "write-2"));
+    assert_eq!(
+        all(&history),
+        ["I2: `write-2` was applied but refused", "I3: `write-2` was applied at 2, although its register changed at 1"]
+    );
+}
+
+#[test]
+fn a_void_entry_is_found() {
+    let mut history = sound();
+    history.found_void(1, 0);
+    history.found_void(2, 1);
+    assert_eq!(found(&history), "I14: b2 found a committed entry void");
+}
+
 #[test]
 fn a_gap_in_the_journal_and_two_events_with_one_number_are_found() {
     let mut history = sound();
