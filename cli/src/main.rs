@@ -35,7 +35,9 @@ fn main() -> ExitCode {
     #[cfg(target_env = "gnu")]
     allocator::set_up_system();
     #[cfg(feature = "broker")]
-    if selvedge_update::os::installer::broker_before_trial().is_some_and(|running| running < "0.6.0-0".parse().expect("a version")) {
+    if selvedge_update::os::installer::broker_before_trial()
+        .is_some_and(|running| running < "0.6.0-0".parse().expect("a version"))
+    {
         command::warn(format_args!("{} (SE0129)", selvedge_broker::node::NOT_BY_UPDATE));
         return ExitCode::from(FAILED);
     }

@@ -13,7 +13,7 @@ use std::{
 
 use crate::{
     Error, dir,
-    engine::{View, look_at_state, segments::Segments},
+    engine::{View, look_at_state, look_at_state_with_journal, segments::Segments},
     log::{self, Inspection},
     state::{self, RowChange},
 };
@@ -136,7 +136,7 @@ pub fn state(path: &Path, tables: &[u8]) -> Result<StateAtRest, Error> {
 
 /// Reads the events that were written before a crash, but whose rows were not.
 pub fn stored_tail(path: &Path) -> Result<Vec<state::JournalRow>, Error> {
-    again(|| state::stored_tail(&*look_at_state(&path.join(dir::STATE_DIR))?))
+    again(|| state::stored_tail(&*look_at_state_with_journal(&path.join(dir::STATE_DIR))?))
 }
 
 /// Visits the records of the history, oldest first.

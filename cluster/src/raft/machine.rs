@@ -282,7 +282,9 @@ fn must_stop(fatal: Fatal, to: &watch::Sender<Option<Fatal>>) -> io::Error {
 /// What it means that an entry cannot be applied.
 pub(crate) fn misfit(index: u64, why: entry::Error) -> Fatal {
     match why {
-        entry::Error::Format(_) | entry::Error::Table(_) => Fatal::Newer { what: why.to_string(), known: VERSION },
+        entry::Error::Format(_) | entry::Error::Table(_) | entry::Error::Version(_) => {
+            Fatal::Newer { what: why.to_string(), known: VERSION }
+        }
         entry::Error::Malformed | entry::Error::Row(_) | entry::Error::Hash(_) => Fatal::Misfit { index, why },
     }
 }

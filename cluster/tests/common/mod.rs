@@ -1,5 +1,7 @@
 //! Brokers, commands and waits that work alike in virtual and in real time. Each target brings its own `Setup`.
 
+pub mod padded;
+
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

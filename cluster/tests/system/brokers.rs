@@ -182,7 +182,7 @@ impl Setup {
             ),
             clock: self.clock.clone(),
             seed: Some(self.place(node) as u64),
-            rules: selvedge_cluster::OwnRules::shared(),
+            rules: Arc::new(crate::common::padded::Padded),
             is_on_trial: false,
             blocking: Blocking::Threads,
             enforcer: self.enforcer.clone(),

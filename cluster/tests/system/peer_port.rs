@@ -326,9 +326,7 @@ async fn a_removed_broker_gets_no_answers() {
     let third = &brokers[(leader + 2) % 3];
     let at_third = call(third);
     // A follower names the leader and forwards nothing: a command is forwarded at most once.
-    let command = Command::new(Actor::BROKER, gone.node, None, Body::Tick(()))
-        .encode()
-        .into();
+    let command = Command::new(Actor::BROKER, gone.node, None, Body::Tick(())).encode().into();
     let propose = at_third.request(wire::ProposeRequest { command, credential: String::new() });
     let passed = PeerClient::new(at_third.channel.clone()).propose(propose).await.unwrap().into_inner();
     let Some(wire::propose_reply::Result::NotLeader(not)) = passed.result else { panic!("{passed:?}") };
@@ -656,8 +654,7 @@ async fn a_leader_answers_busy_only_to_a_broker_with_too_many_commands_waiting()
     let member = setup.authority.broker(77);
     let caller = Stranger::new(&host.broker, &setup.authority, &member, 77);
     let proposal = |actor, node| {
-        let command =
-            Command::new(actor, node, None, Body::Tick(())).encode().into();
+        let command = Command::new(actor, node, None, Body::Tick(())).encode().into();
         wire::ProposeRequest { command, credential: String::new() }
     };
     let propose = || proposal(Actor::BROKER, 77);
@@ -727,8 +724,7 @@ async fn a_leader_whose_disk_hangs_accepts_nothing_that_it_could_not_write() {
 
     let stall = host.log.stall();
     loop {
-        let command =
-            Command::new(Actor::BROKER, 77, None, Body::Tick(())).encode().into();
+        let command = Command::new(Actor::BROKER, 77, None, Body::Tick(())).encode().into();
         let mut request = caller.request(wire::ProposeRequest { command, credential: String::new() });
         request.set_timeout(Duration::from_millis(100));
         match PeerClient::new(caller.channel.clone()).propose(request).await {

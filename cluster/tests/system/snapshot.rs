@@ -95,7 +95,10 @@ pub async fn push_users(broker: &Broker, directory: &str, count: usize) -> usize
                 external_id: String::new(),
                 display_name: String::new(),
                 active: true,
-                attributes: format!("{{\"title\":\"{}\"}}", "x".repeat(USER_BYTES)),
+                attributes: format!(
+                    "{{\"title\":\"{}\"}}",
+                    crate::common::padded::random_text(number as u64, USER_BYTES)
+                ),
             };
             broker.cluster.propose(asker.clone(), Body::CreateUser(user), None)
         });

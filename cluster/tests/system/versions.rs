@@ -70,7 +70,7 @@ fn a_cluster_of_two_builds_accepts_every_write_through_upgrade_downgrade_and_rai
     versions(&mut brokers[1], "[6, 6, 7] 6");
     brokers[0].ask("create Kept").unwrap();
     assert_eq!(brokers[1].ask("has kept").unwrap(), "Kept", "the rules of version 6 are in force");
-    refused(brokers[0].ask("rename Kept other"), "requires cluster version 7");
+    refused(brokers[0].ask("rename Kept other"), "upgrade all brokers");
     refused(brokers[1].ask("rename Kept other"), "not known to this build");
     refused(brokers[0].ask("raise 7"), "which supports version 6");
     cluster.work(&mut brokers, WRITES);

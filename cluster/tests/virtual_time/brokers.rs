@@ -42,6 +42,7 @@ pub struct Setup {
     pub preset: Preset,
     pub log_limits: LogLimits,
     pub enforcer: Arc<dyn Enforcer>,
+    pub rules: Arc<dyn selvedge_cluster::Rules>,
     pub network: Network,
     pub clock: Arc<VirtualClock>,
     /// Where the brokers started from now on look for others that have moved.
@@ -64,6 +65,7 @@ impl Setup {
             preset: Preset::Test,
             log_limits: LogLimits::default(),
             enforcer: Arc::new(NothingToEnforce),
+            rules: Arc::new(crate::common::padded::Padded),
             network: Network::default(),
             clock: Arc::new(VirtualClock {
                 begun: Instant::now(),
@@ -92,7 +94,7 @@ impl Setup {
             preset: self.preset,
             transport: self.network.attach(node, &address),
             clock: self.clock.clone(),
-            rules: selvedge_cluster::OwnRules::shared(),
+            rules: self.rules.clone(),
             is_on_trial: false,
             blocking: Blocking::Inline(Arc::new(move |driver| {
                 drop(tokio::spawn(write_log(driver, sync_time.clone())))

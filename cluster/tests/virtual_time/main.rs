@@ -4,6 +4,7 @@ mod autopilot;
 mod brokers;
 #[path = "../common/mod.rs"]
 mod common;
+mod deciding;
 mod freshness;
 mod membership;
 #[path = "../../../chaos/simulation/src/monotonic.rs"]

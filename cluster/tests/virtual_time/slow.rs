@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use selvedge_cluster::{Cause, LogLimits, Preset, ProposeError, Trouble};
-use selvedge_domain::command::{COMMAND_BYTES_MAX, CreateToken, PutDirectory, PutSettings, RevokeToken, UserFields};
+use selvedge_domain::command::{COMMAND_BYTES_MAX, PutDirectory, PutSettings, RevokeToken, UserFields};
 use selvedge_domain::limits::LEASE_MS_DEFAULT;
 use selvedge_domain::{Actor, Asker, Body, Credential, RejectedCode};
 use tokio::time::{Instant, sleep};
 
 use crate::brokers::{Broker, PATIENCE, Setup, leader_of, simulate, until, within};
+use crate::common::padded::random_text;
 use crate::network::Shape;
 
 /// 1 Mbit/s and 300 ms, with a queue as short as BBR keeps it.
@@ -39,12 +40,12 @@ async fn write_users(broker: &Broker, count: usize) -> usize {
     let put = Body::PutDirectory(PutDirectory { name: "hr".to_owned(), token_sha256: credential.sha256().to_vec() });
     let directory = broker.cluster.propose(broker.owner(), put, None).await.unwrap().ids[0];
     let asker = Asker::holder(Actor::directory(directory, 1), credential);
-    let attributes = format!("{{\"title\":\"{}\"}}", "x".repeat(8_000));
+    const TITLE_BYTES: usize = 8_000;
     let create = |number| {
         let user = UserFields {
             user_name: format!("user-{number}"),
             active: true,
-            attributes: attributes.clone(),
+            attributes: format!("{{\"title\":\"{}\"}}", random_text(number as u64, TITLE_BYTES)),
             ..UserFields::default()
         };
         broker.cluster.propose(asker.clone(), Body::CreateUser(user), None)
@@ -52,15 +53,13 @@ async fn write_users(broker: &Broker, count: usize) -> usize {
     for numbers in Vec::from_iter(0..count).chunks(4) {
         futures::future::try_join_all(numbers.iter().copied().map(create)).await.unwrap();
     }
-    count * attributes.len()
+    count * TITLE_BYTES
 }
 
-/// Commits a command of this size, which the log then rejects.
+/// Commits a command and an entry of this size.
 async fn write_bytes(broker: &Broker, bytes: usize) {
-    let token =
-        CreateToken { name: "large".to_owned(), role: 1, secret_sha256: vec![0; bytes], ..CreateToken::default() };
     let before = broker.cluster.status().applied;
-    let result = broker.cluster.propose(broker.owner(), Body::CreateToken(token), None).await;
+    let result = broker.cluster.propose(broker.owner(), crate::brokers::token(&"x".repeat(bytes)), None).await;
     assert!(matches!(&result, Err(ProposeError::Refused(it)) if it.code == RejectedCode::Invalid), "{result:?}");
     assert!(within(4 * PATIENCE, || broker.cluster.status().applied > before).await);
 }
@@ -93,6 +92,8 @@ async fn catches_up_at_the_speed_of_the_link(setup: Setup, is_by_snapshot: bool)
     let [leader, other, behind] = three(&setup).await;
     setup.network.isolate(behind.node, true);
     let bytes = write_users(&leader, 250).await;
+    // Entries are compressed.
+    let bytes = if is_by_snapshot { bytes } else { bytes / 4 * 3 };
     until("its lease has expired", || !behind.cluster.lease().open()).await;
     let needs_snapshot = || leader.cluster.status().purged > behind.cluster.status().last_log;
     until("the log is purged only for a snapshot", || needs_snapshot() == is_by_snapshot).await;
@@ -134,7 +135,7 @@ fn a_large_command_crosses_thin_links_once_and_causes_no_election() {
         setup.network.shape(leader.node, one.node, THIN);
         setup.network.shape(leader.node, two.node, THIN);
         // Either takes longer than every timeout; the larger one needs 15 s of CPU time.
-        let bytes = if std::env::var_os("SELVEDGE_LONG").is_some() { COMMAND_BYTES_MAX - 1_000 } else { 2 << 20 };
+        let bytes = if std::env::var_os("SELVEDGE_LONG").is_some() { COMMAND_BYTES_MAX - 10_000 } else { 2 << 20 };
         undisturbed(&leader, &[&leader, &one, &two], write_bytes(&one, bytes)).await;
         for (from, to) in [(&one, &leader), (&leader, &one), (&leader, &two)] {
             assert!(setup.network.bytes(from.node, to.node) < bytes + bytes / 10);

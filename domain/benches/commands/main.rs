@@ -51,7 +51,10 @@ fn main() -> Result<()> {
         for (small, large) in small.iter().zip(&large) {
             let ratio = large.cpu_ms as f64 / small.cpu_ms.max(1) as f64;
             let Sample { name, cpu_ms, follower_ms, entry_bytes, result } = large;
-            println!("{name:<72} {:>8} {cpu_ms:>8} {ratio:>6.1} {follower_ms:>8} {entry_bytes:>12}  {result}", small.cpu_ms);
+            println!(
+                "{name:<72} {:>8} {cpu_ms:>8} {ratio:>6.1} {follower_ms:>8} {entry_bytes:>12}  {result}",
+                small.cpu_ms
+            );
             slowest_ms = slowest_ms.max(large.cpu_ms);
         }
     }
@@ -190,7 +193,13 @@ impl Bench {
         let Outcome::Done { ids, .. } = outcome else { panic!("{name}: {outcome:?}") };
         let meta = self.replica.state.meta();
         let hash = sha256(&[&meta.state_hash, &meta.journal_hash, format!("{ids:?}").as_bytes()]);
-        self.samples.push(Sample { name, cpu_ms: decided_ms - before_ms, follower_ms, entry_bytes: entry.len(), result: hex::encode(&hash[..4]) });
+        self.samples.push(Sample {
+            name,
+            cpu_ms: decided_ms - before_ms,
+            follower_ms,
+            entry_bytes: entry.len(),
+            result: hex::encode(&hash[..4]),
+        });
         ids
     }
 

@@ -17,6 +17,7 @@ use flate2::write::DeflateEncoder;
 use prost::Message as _;
 
 use self::copies::{Reader, Writer};
+use crate::decide::VERSION;
 use crate::limits::JOURNAL_MARK_EVERY;
 use crate::state::{Meta, Table, last_changes};
 use crate::{Changes, Envelope, JournalRow, RowChange, State, sha256};
@@ -62,6 +63,9 @@ pub enum Error {
     /// It changes a table that only a later release has.
     #[error("table {0}")]
     Table(u8),
+    /// It finalises an upgrade to a later release.
+    #[error("cluster version {0}")]
+    Version(u32),
     /// It cannot be read, or copies bytes that the state does not have.
     #[error("it is malformed, or does not fit the stored rows")]
     Malformed,
@@ -146,6 +150,9 @@ impl State {
         let mut reader = Reader::new(if stored.is_deflated { &inflated } else { &stored.body });
         let rows = self.read_rows(&mut reader)?;
         self.put_all(&rows).map_err(Error::Row)?;
+        if self.version() > VERSION {
+            return Err(Error::Version(self.version()));
+        }
         changes.rows.extend(rows);
         for _ in 0..reader.number()? {
             self.add_event(reader.value()?, changes)?;

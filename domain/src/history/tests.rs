@@ -1,8 +1,8 @@
 use super::*;
 use crate::command::{Actor, Body, DeleteUser, RewindTime, SetEndDate};
 use crate::decide::{BeginEpoch, Beyond};
-use crate::policy::period::{self, Period};
 use crate::migrate::Tail;
+use crate::policy::period::{self, Period};
 use crate::rows::{Cluster, User};
 use crate::testing::{self, Replica};
 use crate::{Changes, State};

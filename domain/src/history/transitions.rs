@@ -57,7 +57,13 @@ pub fn transitions(
             None => undone(&after, group).ok_or(Unknown::Missing(*time_ms))?,
         };
         let is_mixed = relevant.any(|(_, _, step)| !is_alike(step, last));
-        visit(Transition { before: &before.migrated_like(present), after: &after.migrated_like(present), last, time_ms: *time_ms, is_mixed });
+        visit(Transition {
+            before: &before.migrated_like(present),
+            after: &after.migrated_like(present),
+            last,
+            time_ms: *time_ms,
+            is_mixed,
+        });
         after = before;
     }
     reached

@@ -4,11 +4,11 @@ use super::*;
 use crate::command::{
     AddUser, Apply, ChangeUser, GroupChanges, GroupFields, Invite, RevokeToken, SetEndDate, UserChange,
 };
+use crate::decide::VERSION;
 use crate::rows::{Account, Directory, Group, Login, Policy, PortalToken, Reference, Revision, Row, Token, User};
 use crate::spec::{Key, Kind, Object};
 use crate::state::{IndexKey, Table};
 use crate::testing::{Replica, apply, objects, put};
-use crate::decide::VERSION;
 use crate::{Actor, Body, Id, RejectedCode, policy};
 
 /// Removes what the migrations after `version` add.

@@ -118,8 +118,17 @@ impl Events {
         Self::open_with(dir, SEGMENT_BYTES)
     }
 
+    /// Opens the files for reading only.
+    pub(super) fn look_at(dir: &Path) -> Result<Events, Error> {
+        Self::read(dir, SEGMENT_BYTES, false)
+    }
+
     fn open_with(dir: &Path, segment_bytes: u64) -> Result<Events, Error> {
         make_private(dir)?;
+        Self::read(dir, segment_bytes, true)
+    }
+
+    fn read(dir: &Path, segment_bytes: u64, is_writable: bool) -> Result<Events, Error> {
         let mut firsts = Vec::new();
         for entry in fs::read_dir(dir).map_err(Error::io("list", dir))? {
             let name = entry.map_err(Error::io("list", dir))?.file_name();
@@ -138,8 +147,8 @@ impl Events {
                     torn.push(first);
                     continue;
                 }
-                let file = OpenOptions::new().write(true).open(&path).map_err(Error::io("open", &path))?;
-                end = Some(End::of(first, file));
+                let file = OpenOptions::new().read(!is_writable).write(is_writable).open(&path);
+                end = Some(End::of(first, file.map_err(Error::io("open", &path))?));
             }
             segments.insert(first, segment);
         }

@@ -44,6 +44,14 @@ pub fn look_at_state(path: &Path) -> Result<Arc<dyn Engine>, Error> {
     Err(Error::io("open", path)(std::io::ErrorKind::Unsupported.into()))
 }
 
+/// [`look_at_state`] with the event journal, which takes longer to open.
+pub(crate) fn look_at_state_with_journal(path: &Path) -> Result<Arc<dyn Engine>, Error> {
+    #[cfg(feature = "rocksdb")]
+    return Ok(Arc::new(rocks::Rocks::look_at_with_journal(path)?));
+    #[cfg(not(feature = "rocksdb"))]
+    look_at_state(path)
+}
+
 /// A separate key space; a column family in RocksDB. The numbers are stored in the log's files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Space {

@@ -81,6 +81,12 @@ impl Rocks {
         Ok(Rocks { db: Database::new(opened), events: None, path: path.to_owned() })
     }
 
+    /// [`Rocks::look_at`] with the event journal.
+    pub fn look_at_with_journal(path: &Path) -> Result<Rocks, Error> {
+        let events = Events::look_at(&path.join(Space::Journal.name()))?;
+        Ok(Rocks { events: Some(events), ..Self::look_at(path)? })
+    }
+
     fn family(&self, space: Space) -> Result<&ColumnFamily, Error> {
         self.db.cf_handle(space.name()).ok_or_else(|| Error::Engine {
             what: "find a column family",

@@ -101,9 +101,8 @@ impl Brokers {
             session_id: Id::default(),
         };
         let boot = u64::from(std::process::id()) << 32 | u64::from(std::time::UNIX_EPOCH.elapsed()?.subsec_nanos());
-        let register = Command::new(Actor::BROKER, self.node, None, Body::RegisterClient(RegisterClient { boot }))
-            .encode()
-            .into();
+        let register =
+            Command::new(Actor::BROKER, self.node, None, Body::RegisterClient(RegisterClient { boot })).encode().into();
         let done = client.settled(0, register, String::new()).await?;
         client.session_id = *done.ids.first().context("the registration has no ID")?;
         Ok(client)
@@ -241,9 +240,7 @@ impl Client {
     fn command(&self, slot: &Slot, asker: &Asker, body: Body) -> Bytes {
         let dedupe =
             Dedupe { client: self.session_id, seq: slot.seq, acked_below: slot.acked_below, idempotency: None };
-        Command::new(asker.actor.clone(), self.node, Some(dedupe), body)
-            .encode()
-            .into()
+        Command::new(asker.actor.clone(), self.node, Some(dedupe), body).encode().into()
     }
 
     async fn settled(&self, mut at: usize, command: Bytes, credential: String) -> anyhow::Result<Done> {

@@ -156,7 +156,7 @@ async fn a_lead_has_only_the_sessions_of_their_applications() {
     for (segment, is_own) in [(Some("ledger"), true), (Some("crm"), false), (None, false)] {
         let session = serde_json::from_value(json!({ "session": "", "principal": "", "presenter": "", "port": 443,
             "host": "ledger.pay.internal", "transport": "tcp", "segment": segment.map(|name| id_of(&server, name)),
-            "started_ms": 0, "up_bytes": 0, "down_bytes": 0, "carried": true }))
+            "started_ms": 0, "up_bytes": 0, "down_bytes": 0, "carried": true, "paused": false, "offline": false }))
         .unwrap();
         assert_eq!(selvedge_broker_web::testing::has_session(&state, scope.as_ref(), &session), is_own);
         assert!(selvedge_broker_web::testing::has_session(&state, None, &session));

@@ -47,7 +47,15 @@ async fn a_released_build_that_was_off_for_42_days_renews_once_it_is_readmitted(
     // The jump has expired the lease, without which the API refuses administrators.
     let lease = server.context.cluster.lease();
     lease.changed().wait_for(|_| lease.open()).await.unwrap();
-    let refused = server.call("POST", selvedge_proto::lineage::RETURN_PATH, "", json!({ "request": request(&old).1, "name": "", "renewals": [] })).await.expect(403);
+    let refused = server
+        .call(
+            "POST",
+            selvedge_proto::lineage::RETURN_PATH,
+            "",
+            json!({ "request": request(&old).1, "name": "", "renewals": [] }),
+        )
+        .await
+        .expect(403);
     assert!(refused["detail"].as_str().unwrap().contains("selvedge cluster readmit"), "{refused}");
     server.call("POST", PATH, "", request(&old).1).await.expect(403);
     let time = selvedge_domain::command::SetTime { time_ms: server.context.cluster.now_ms() + 30_000 };

@@ -238,7 +238,8 @@ fn say_recorded(recorded: &AuditLine, then: bool) -> anyhow::Result<()> {
         }
         _ => ("recorded", "this build cannot read the record; `--json` shows it".to_owned(), None),
     };
-    let with = if then { "by the rules of this release, with the policies of that time" } else { "with the current policies" };
+    let with =
+        if then { "by the rules of this release, with the policies of that time" } else { "with the current policies" };
     output::line(format_args!(
         "{verdict:<12}{at} at revision {}: {reason}\nrecord      {}/{}\n\n{with}:",
         output::cell(&revision),

@@ -102,7 +102,8 @@ fn a_voter_that_timed_out_is_still_heard_when_it_answers() {
 fn a_doubt_ends_when_the_missing_data_is_back_or_proves_never_to_have_existed() {
     let disk = Disk::new();
     let log = filled(&disk, 4);
-    let me = Acquaintances::new(1, log.clone(), false, Arc::new(Manual::default()), watch::channel(None).0, Arc::default());
+    let me =
+        Acquaintances::new(1, log.clone(), false, Arc::new(Manual::default()), watch::channel(None).0, Arc::default());
     me.inner.members.set(Box::new(three)).ok().unwrap();
     me.greeted(3, greeting(standing(0, 3))).unwrap();
     me.begin(2);
