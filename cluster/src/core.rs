@@ -111,8 +111,11 @@ impl Core {
         self.raft.metrics().borrow_watched().clone()
     }
 
-    /// A conversion leaves node 0 as the leader, which does not exist.
+    /// An unconverted broker still has its vote for an older leader. A conversion leaves one for node 0, which does not exist.
     pub(crate) fn leader(&self) -> Option<u64> {
+        if self.conversion.is_pending() {
+            return None;
+        }
         self.raft.server_metrics().borrow_watched().current_leader.filter(|node| *node != 0)
     }
 

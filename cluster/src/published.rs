@@ -41,6 +41,8 @@ pub(crate) struct ToEnforce {
 
 pub(crate) struct Published {
     pub(crate) noticed: Noticed,
+    /// States that were loaded, and whose rows are not known to match their hash.
+    pub(crate) unchecked_loads: watch::Sender<usize>,
     clock: Arc<dyn Clock>,
     /// Last index committed before this process first asked; `u64::MAX` until known. Entries up to here say nothing
     /// about the current time, including those that this broker missed while it was away.
@@ -67,6 +69,7 @@ impl Published {
         let (to_enforce, queue) = mpsc::channel(ENFORCE_QUEUE_MAX);
         let published = Self {
             noticed: Noticed::default(),
+            unchecked_loads: watch::Sender::new(0),
             clock,
             old_index: AtomicU64::new(u64::MAX),
             state: ArcSwap::new(state.clone()),
@@ -111,6 +114,12 @@ impl Published {
             kept.drain(..excess);
         }
         self.publish(state, index + 1, events, false).await;
+    }
+
+    /// Waits until the rows that were loaded are known to be intact. Results of damaged rows would fit no other broker.
+    pub(crate) async fn checked(&self) {
+        // Cannot fail: `self` has the sender.
+        let _ = self.unchecked_loads.subscribe().wait_for(|count| *count == 0).await;
     }
 
     /// Counts an entry that was decided on another state. That is a bug in its leader.

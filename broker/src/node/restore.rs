@@ -72,7 +72,7 @@ pub struct Restored {
     pub survivors: Vec<Survivor>,
     /// The revocations found beyond the state.
     pub beyond: Beyond,
-    /// Commands of an earlier release in the survivors' log that cannot be replayed.
+    /// Changes in the survivors' log that cannot be replayed.
     pub left_out: Vec<LeftOut>,
     /// Cluster time of the state that the epoch began from, in milliseconds.
     pub time_ms: u64,

@@ -84,6 +84,8 @@ pub fn install_metrics() -> Result<PrometheusHandle, metrics_exporter_prometheus
 async fn ready(State(ops): State<Arc<Ops>>) -> (StatusCode, &'static str) {
     if ops.cluster.state().cluster().is_none() {
         (StatusCode::SERVICE_UNAVAILABLE, "not initialised\n")
+    } else if ops.cluster.is_unconverted() {
+        (StatusCode::SERVICE_UNAVAILABLE, "the data of an earlier release is not converted yet (SE0129)\n")
     } else if !ops.cluster.lease().open() {
         (StatusCode::SERVICE_UNAVAILABLE, "no freshness lease\n")
     } else if ops.audit.failure().is_some() {

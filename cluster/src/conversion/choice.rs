@@ -52,8 +52,11 @@ fn choose(own: u64, standings: &Standings) -> Option<u64> {
         let (_, chosen) = standings.get(&before.converter)?;
         return Some(chosen.converter).filter(|next| standings.contains_key(next));
     }
-    // Among equal logs, the one with the most stored events leaves the least to decide again.
-    let rank = |node: &u64| (log_end(&standings[node].0), standings[node].1.journal_end, *node);
+    // Among equal logs, the latest stored event leaves the least to decide again. The others fetch older events from it.
+    let rank = |node: &u64| {
+        let (standing, unconverted) = &standings[node];
+        (log_end(standing), unconverted.journal_end, unconverted.journal_events, *node)
+    };
     let voters = standings.iter().filter(|(_, (_, it))| it.is_voter).map(|(node, _)| *node);
     voters.max_by_key(rank).filter(|best| rank(best).0 >= rank(&own).0)
 }
@@ -91,7 +94,7 @@ mod tests {
             let mut truth = Standings::from_iter(nodes.clone().map(|node| {
                 let last = Some(wire::LogId { term: rng.random_range(1..3), node: 1, index: rng.random_range(5..8) });
                 let unconverted =
-                    wire::Unconverted { is_voter: true, journal_end: rng.random_range(0..2), converter: 0 };
+                    wire::Unconverted { is_voter: true, journal_end: rng.random_range(0..2), ..Default::default() };
                 (node, (wire::Standing { last, ..Default::default() }, unconverted))
             }));
             let mut views = BTreeMap::<u64, Standings>::new();

@@ -21,7 +21,7 @@ use selvedge_domain::State;
 use selvedge_domain::migrate::Tail;
 use selvedge_proto::peer as wire;
 use selvedge_storage::log::Log;
-use selvedge_storage::state::{ApplyBatch, StateStore};
+use selvedge_storage::state::{ApplyBatch, JournalBounds, StateStore};
 
 use crate::core::Core;
 use crate::error::{Error, Fatal};
@@ -49,7 +49,7 @@ pub(crate) struct Conversion(Mutex<Option<Unconverted>>);
 struct Unconverted {
     /// The rows as they are stored.
     stored: Option<State>,
-    journal_end: u64,
+    journal: JournalBounds,
 }
 
 impl Conversion {
@@ -76,16 +76,24 @@ impl Conversion {
         }
         snapshot::save(store, &path).map_err(Error::State)?;
         tracing::info!(saved = %path.display(), "an earlier release wrote this data; converting it once a majority is present");
-        Ok(Self(Mutex::new(Some(Unconverted { stored: None, journal_end: store.stored_journal_end()? }))))
+        Ok(Self(Mutex::new(Some(Unconverted {
+            stored: None,
+            journal: JournalBounds { last: store.stored_journal_end()?, ..store.journal_bounds()? },
+        }))))
     }
 
-    /// The sequence number of the last stored event, while this broker is unconverted.
-    pub(crate) fn journal_end(&self) -> Option<u64> {
-        self.0.lock().as_ref().map(|unconverted| unconverted.journal_end)
+    /// The range of the stored events, while this broker is unconverted.
+    pub(crate) fn journal(&self) -> Option<JournalBounds> {
+        self.0.lock().as_ref().map(|unconverted| unconverted.journal)
+    }
+
+    /// The cluster version of the stored rows, while this broker is unconverted.
+    pub(crate) fn stored_version(&self) -> Option<u32> {
+        self.0.lock().as_ref()?.stored.as_ref().map(State::version)
     }
 
     pub(crate) fn is_pending(&self) -> bool {
-        self.journal_end().is_some()
+        self.journal().is_some()
     }
 
     /// Takes note of a state that was read from the store, and returns the one to publish.
@@ -120,6 +128,7 @@ fn begins_with_commands(log: &Log, applied: Option<wire::LogId>) -> io::Result<b
 /// Takes part in choosing the broker that converts, and converts if this one is chosen.
 pub(crate) async fn run(core: Arc<Core>) {
     let mut intervals = 0;
+    core.stop.run_until_cancelled(core.published.checked()).await;
     while core.conversion.is_pending() && core.pause(INTERVAL).await.is_ok() {
         let waits_for = match choice::step(&core).await {
             Ok(choice::Step::Wait(why)) => why,
@@ -166,7 +175,10 @@ fn converted(core: &Core, leader_id: LeaderId) -> io::Result<Snapshot> {
         index = record.id.index + 1;
         if let Some((time_ms, content)) = machine::read_entry(&mut membership, convert::record_back(record)?)? {
             for command in tail::commands(content)? {
-                tail::replay(&mut tail, time_ms, &command).map_err(io::Error::other)?;
+                if let Some(why) = tail::replay(&mut tail, time_ms, &command).map_err(io::Error::other)? {
+                    let (kind, why) = (command.body.kind(), why.message);
+                    tracing::warn!(code = CODE, kind, time_ms, why, "refused one of the last changes before the stop");
+                }
             }
         }
     }

@@ -2,8 +2,8 @@
 
 use std::io;
 
-use selvedge_domain::Command;
 use selvedge_domain::migrate::{Tail, stored_command};
+use selvedge_domain::{Command, Rejected};
 
 use crate::raft::convert::invalid;
 use crate::raft::types::Content;
@@ -25,7 +25,8 @@ pub(crate) fn commands(content: Content) -> io::Result<Vec<Command>> {
     commands.iter().map(|bytes| stored_command(bytes).map_err(io::Error::other)).collect()
 }
 
-pub(crate) fn replay(tail: &mut Tail, time_ms: u64, command: &Command) -> Result<(), Error> {
+/// See [`Tail::replay`].
+pub(crate) fn replay(tail: &mut Tail, time_ms: u64, command: &Command) -> Result<Option<Rejected>, Error> {
     let replay = || {
         crate::planted::panic_in(command);
         tail.replay(time_ms, command)

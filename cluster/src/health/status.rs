@@ -123,7 +123,7 @@ pub(crate) fn status(core: &Core) -> Status {
         enforced: before(*core.enforced.borrow()),
         position: state.position(),
         state_hash: hex::encode(state.state_hash()),
-        version: state.version(),
+        version: core.conversion.stored_version().unwrap_or(state.version()),
         joint: membership.get_joint_config().len() > 1,
         members: membership.nodes().map(|(node, _)| member(*node)).collect(),
         lease_left_ms: core.lease.left_ms(),

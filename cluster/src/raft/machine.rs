@@ -124,7 +124,9 @@ impl Machine {
         {
             store.mark_journal(seq, &hash).map_err(io::Error::other)?;
         }
-        selvedge_proto::spawn(check(self.snapshots.blocking().clone(), state.clone(), self.fatal.clone()));
+        self.published.unchecked_loads.send_modify(|count| *count += 1);
+        let blocking = self.snapshots.blocking().clone();
+        selvedge_proto::spawn(check(blocking, state.clone(), self.published.clone(), self.fatal.clone()));
         self.published_last = [(state.clone(), Arc::default()), Default::default()];
         self.published.replace_members(self.applied.members());
         self.published.replace(state, self.applied_index()).await;
@@ -302,10 +304,13 @@ pub(crate) fn read_entry(membership: &mut StoredMembership, entry: Entry) -> io:
 }
 
 /// Recomputes the hash of the loaded rows while they are already in use.
-async fn check(blocking: Blocking, state: Arc<State>, fatal: watch::Sender<Option<Fatal>>) {
+async fn check(blocking: Blocking, state: Arc<State>, published: Arc<Published>, fatal: watch::Sender<Option<Fatal>>) {
     let position = state.position().seq;
-    if let Ok(false) = blocking.call(move || state.adds_up()).await {
-        Fatal::StateDamaged { position }.report(&fatal);
+    match blocking.call(move || state.adds_up()).await {
+        Ok(true) => published.unchecked_loads.send_modify(|count| *count -= 1),
+        Ok(false) => Fatal::StateDamaged { position }.report(&fatal),
+        // This broker is stopping.
+        Err(_) => {}
     }
 }
 

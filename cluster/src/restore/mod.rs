@@ -2,6 +2,7 @@
 //!
 //! **Invariant:** sources are only read. The new data directory cannot be opened before it is complete.
 //! **Invariant:** a survivor's whole log is applied, committed or not, because it contains what was acknowledged.
+//! What cannot be replayed is reported, and the state then does not count as whole.
 //!
 //! This module does not know who signs the new broker's certificate; the caller adds that.
 
@@ -34,6 +35,7 @@ pub use old_log::LeftOut;
 pub use replay::{Following, Replayed};
 
 use crate::conversion::tail;
+use crate::error::Fatal;
 use crate::raft::convert;
 use crate::raft::machine;
 use crate::raft::snapshot;
@@ -110,7 +112,7 @@ pub struct Source {
     history: Option<History>,
     /// The records of the entries that were replayed.
     newer_history: Vec<JournalRow>,
-    /// How many events the migration of a saved state would have had.
+    /// For a state from before pieces existed: the number of events with which the first piece finalises it.
     migration_events: u64,
 }
 
@@ -155,8 +157,9 @@ impl Source {
         })
         .map_err(failed)?;
         let (state, _) = load(&meta, rows).map_err(failed)?;
+        let has_pieces = state.history().number > 0;
         let tail = Tail::begin(state, Vec::new());
-        let migration_events = tail.withheld();
+        let migration_events = if has_pieces { 0 } else { tail.withheld() };
         let (state, changes) = tail.end_quietly().expect("there are no events to match");
         let last = meta.last_applied.as_ref().map(convert::log_id_back).ok_or(Error::NoCluster)?;
         let source = Self {
@@ -227,7 +230,7 @@ impl Source {
         &self.state
     }
 
-    /// The commands of a release before 0.6.0 that this one cannot replay as they were decided.
+    /// The changes in the log that cannot be replayed.
     pub fn left_out(&self) -> &[LeftOut] {
         &self.left_out
     }
@@ -322,6 +325,7 @@ fn replayed(path: &Path) -> Result<(Source, Membership), Error> {
     let mut result = Ok(());
     let mut changes = Changes::default();
     let mut old_log = Vec::new();
+    let mut left_out = Vec::new();
     let mut apply = |record: Record| -> io::Result<()> {
         let entry = convert::record_back(record)?;
         let id = entry.log_id;
@@ -329,11 +333,21 @@ fn replayed(path: &Path) -> Result<(Source, Membership), Error> {
             return Err(convert::invalid("a record is missing from its log"));
         }
         match machine::read_entry(&mut membership, entry)? {
-            Some((_, Content::Results(results))) => {
-                let mut applied = Changes::default();
-                let effect = state.apply_entry(&results, &mut applied);
-                effect.map_err(|why| io::Error::other(machine::misfit(id.index, why)))?;
-                changes.history.append(&mut applied.history);
+            // They build on the one that was left out.
+            Some((_, Content::Results(_))) if !left_out.is_empty() => {}
+            Some((time_ms, Content::Results(results))) => {
+                let (mut next, mut applied) = (state.clone(), Changes::default());
+                match next.apply_entry(&results, &mut applied).map_err(|why| machine::misfit(id.index, why)) {
+                    Ok(_) => {
+                        state = next;
+                        changes.history.append(&mut applied.history);
+                    }
+                    // Its leader's memory was damaged.
+                    Err(Fatal::Misfit { why, .. }) => {
+                        left_out.push(LeftOut::unknown(id.index, time_ms, format!("{why}, so all later ones are too")));
+                    }
+                    Err(newer) => return Err(io::Error::other(newer)),
+                }
             }
             Some((time_ms, commands)) => {
                 let stored = |command| old_log::Stored { index: id.index, time_ms, command };
@@ -356,9 +370,11 @@ fn replayed(path: &Path) -> Result<(Source, Membership), Error> {
     result.map_err(failed)?;
     let last = last.filter(|last| bounds.last.is_none_or(|end| end.index <= last.index));
     let last = last.ok_or_else(|| failed(convert::invalid("its log cannot be read to the end")))?;
-    let mut left_out = Vec::new();
     if state.needs_conversion() || !old_log.is_empty() {
-        (state, changes, left_out) = old_log::replay(&state, inspect::stored_tail(path).map_err(stored)?, &old_log);
+        // They only confirm the replay: a power failure may lose them too.
+        let events =
+            inspect::stored_tail(path).inspect_err(|error| tracing::warn!(%error, "cannot read the last events"));
+        (state, changes, left_out) = old_log::replay(&state, events.unwrap_or_default(), &old_log);
     }
     let history = Some(History::Directory(path.to_owned()));
     Ok((

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::conversion::tail;
 
-/// A command in the log that this release cannot replay as the earlier one decided it.
+/// A change in the log that cannot be replayed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct LeftOut {
     /// Index of its entry.
@@ -22,6 +22,13 @@ pub struct LeftOut {
     pub reason: String,
 }
 
+impl LeftOut {
+    /// For a change whose command is not known.
+    pub(super) fn unknown(index: u64, time_ms: u64, reason: String) -> Self {
+        Self { index, time_ms, command: "change".to_owned(), actor: "unknown".to_owned(), reason }
+    }
+}
+
 /// A command, with the index and time of its entry.
 pub(super) struct Stored {
     pub index: u64,
@@ -33,34 +40,39 @@ pub(super) struct Stored {
 pub(super) fn replay(state: &State, mut journal: Vec<JournalRow>, log: &[Stored]) -> (State, Changes, Vec<LeftOut>) {
     let mut log = Vec::from_iter(log);
     let mut left_out = Vec::new();
-    loop {
-        // After a command is left out, the stored events no longer fit.
+    // After a failure, the stored events no longer fit. Without them, every refusal counts.
+    'attempt: loop {
         let mut tail = Tail::begin(state.clone(), std::mem::take(&mut journal));
-        let failure = log.iter().enumerate().find_map(|(at, stored)| {
-            tail::replay(&mut tail, stored.time_ms, &stored.command).err().map(|error| (at, error))
-        });
-        left_out.push(match failure {
-            Some((at, error)) => log.remove(at).left_out(&error),
-            None => match (tail.end_quietly(), log.last()) {
-                (Ok((state, changes)), _) => return (state, changes, left_out),
-                // Some command had events, and has none now.
-                (Err(mismatch), Some(last)) => LeftOut {
-                    command: "unknown".to_owned(),
-                    actor: "unknown".to_owned(),
-                    ..last.left_out(&mismatch.into())
-                },
-                (Err(_), None) => continue,
-            },
-        });
+        let mut refused = Vec::new();
+        for (at, stored) in log.iter().enumerate() {
+            match tail::replay(&mut tail, stored.time_ms, &stored.command) {
+                Ok(refusal) => refused.extend(refusal.map(|why| stored.left_out(format!("it is refused: {why}")))),
+                Err(panic @ tail::Error::Panicked(_)) => {
+                    left_out.push(log.remove(at).left_out(panic.to_string()));
+                    continue 'attempt;
+                }
+                Err(mismatch) => {
+                    left_out.push(LeftOut::unknown(stored.index, stored.time_ms, mismatch.to_string()));
+                    continue 'attempt;
+                }
+            }
+        }
+        match tail.end_quietly() {
+            Ok((state, changes)) => return (state, changes, [left_out, refused].concat()),
+            Err(mismatch) => {
+                let last = log.last().map_or((0, 0), |last| (last.index, last.time_ms));
+                left_out.push(LeftOut::unknown(last.0, last.1, mismatch.to_string()));
+            }
+        }
     }
 }
 
 impl Stored {
-    fn left_out(&self, error: &tail::Error) -> LeftOut {
+    fn left_out(&self, reason: String) -> LeftOut {
         let Self { index, time_ms, command } = self;
         let kind = format!("{:?}", command.actor.kind).to_lowercase();
         let actor = command.actor.id.map_or_else(|| kind.clone(), |id| format!("{kind}/{id}"));
-        LeftOut { index: *index, time_ms: *time_ms, command: command.body.kind(), actor, reason: error.to_string() }
+        LeftOut { index: *index, time_ms: *time_ms, command: command.body.kind(), actor, reason }
     }
 }
 
@@ -72,8 +84,9 @@ mod tests {
 
     use prost::Message as _;
     use selvedge_domain::command::DrainBroker;
+    use selvedge_domain::state::Table;
     use selvedge_domain::testing::{self, Replica};
-    use selvedge_domain::{Actor, Body, Id};
+    use selvedge_domain::{Actor, Body, Id, RowChange, entry};
     use selvedge_proto::peer as wire;
     use selvedge_storage::DataDir;
     use selvedge_storage::engine::{open_state, segments::Segments};
@@ -91,8 +104,6 @@ mod tests {
 
     /// The data directory of one of three voters. Entry 1 of its log has a command that panics, between two others.
     fn voter(root: &Path, node: u64) -> PathBuf {
-        let dir = DataDir::open_as(&root.join(node.to_string()), || node).unwrap();
-        dir.join_cluster(u128::from_be_bytes(testing::CLUSTER_ID)).unwrap();
         let commands = [
             (Actor::BOOTSTRAP, Body::InitCluster(testing::init())),
             (Actor::token(Id::new(1, 5), 1), Body::DrainBroker(DrainBroker { node: 1, draining: true, within_ms: 1 })),
@@ -100,10 +111,14 @@ mod tests {
         ];
         let encode = |(actor, body)| Command::new(actor, 1, None, body).encode().into();
         let batch = wire::Batch { time_ms: 1_000, parts: commands.map(encode).into() };
-        let payloads = [
-            Payload::Membership(Membership::new_with_defaults(vec![BTreeSet::from([1, 2, 3])], [])),
-            Payload::Normal(Batch(batch.encode_to_vec().into())),
-        ];
+        directory(root, node, vec![Batch(batch.encode_to_vec().into())])
+    }
+
+    fn directory(root: &Path, node: u64, batches: Vec<Batch>) -> PathBuf {
+        let dir = DataDir::open_as(&root.join(node.to_string()), || node).unwrap();
+        dir.join_cluster(u128::from_be_bytes(testing::CLUSTER_ID)).unwrap();
+        let voters = Payload::Membership(Membership::new_with_defaults(vec![BTreeSet::from([1, 2, 3])], []));
+        let payloads = std::iter::once(voters).chain(batches.into_iter().map(Payload::Normal));
         let record = |(index, payload)| convert::record(Entry { log_id: log_id(index), payload });
         let log = Log::open(Arc::new(Segments::open(&dir.log_path()).unwrap())).unwrap();
         durably(|done| log.append((0..).zip(payloads).map(record).collect(), done)).unwrap();
@@ -122,6 +137,45 @@ mod tests {
         assert_eq!((left_out.index, &*left_out.command, &*left_out.actor), (1, "DrainBroker", "token/1-5"));
         assert!(source.state().broker(1).is_some() && source.state().adds_up());
         assert!(!source.is_whole());
+    }
+
+    #[test]
+    fn a_command_that_is_now_refused_is_listed_and_the_next_one_is_kept() {
+        let mut replica = Replica::new();
+        let stored = replica.state.clone();
+        let create =
+            |name| Command::new(replica.directory(), testing::NODE, None, Body::CreateUser(testing::user(name)));
+        let (ann, bob) = (create("ann"), create("bob"));
+        let now_refused = Command::new(replica.owner(), testing::NODE, None, ann.body.clone());
+        replica.changes = Changes::default();
+        replica.replicate(&ann);
+        replica.now_ms += 1;
+        replica.replicate(&bob);
+        let log = [(1, replica.now_ms - 1, now_refused), (2, replica.now_ms, bob)];
+        let log = log.map(|(index, time_ms, command)| Stored { index, time_ms, command });
+        let (state, _, left_out) = replay(&stored, replica.changes.journal, &log);
+        assert!(state.user_named("bob").is_ok());
+        assert!(left_out.iter().any(|it| (it.index, &*it.command) == (1, "CreateUser")), "{left_out:?}");
+    }
+
+    #[test]
+    fn a_recovery_ends_before_the_first_entry_of_a_leader_with_damaged_rows() {
+        let mut leader = State::default();
+        let mut batches = Vec::new();
+        for (serial, body) in (1..).zip([Body::InitCluster(testing::init()), testing::broker(1), Body::Tick(())]) {
+            if serial == 2 {
+                let flipped = RowChange { table: Table::Idempotency as u8, key: vec![1], value: Some([].into()) };
+                leader.overwrite(&[flipped], leader.position());
+            }
+            let (before, mut changes) = (leader.clone(), Changes::default());
+            leader.apply(1_000, &Command::new(Actor::BOOTSTRAP, 1, None, body), &mut changes);
+            let name = entry::Name { term: 1, node: 1, serial };
+            batches.push(Batch::of(1_000, entry::encode(&before, &mut leader, changes, name)));
+        }
+        let root = tempfile::tempdir().unwrap();
+        let (source, _) = Source::survivors(&[2, 3].map(|node| directory(root.path(), node, batches.clone()))).unwrap();
+        assert!(matches!(source.left_out(), [LeftOut { index: 2, .. }]) && !source.is_whole());
+        assert!(source.state().broker(1).is_none() && source.state().adds_up());
     }
 
     #[test]

@@ -20,8 +20,18 @@ use crate::raft::types::{Content, StoredMembership};
 use crate::restore::piece::Piece;
 use crate::writes::rules::catching;
 
-const DIFFERS: &str = "its changes lead to another state in this release; restore it with the release that wrote it";
-const FORKED: &str = "it does not continue this backup; a broker may have been rolled back";
+/// Why a piece is not replayed.
+#[derive(Debug, thiserror::Error)]
+enum Unfit {
+    #[error("it does not continue this backup; a broker may have been rolled back")]
+    Forked,
+    #[error("it needs a newer version of Selvedge")]
+    Newer,
+    #[error("its changes lead to another state in this release; restore it with the release that wrote it")]
+    Differs,
+    #[error(transparent)]
+    Malformed(#[from] io::Error),
+}
 
 /// What follows a full backup. All files have been decrypted, and their signatures verified.
 #[derive(Clone, Debug, Default)]
@@ -89,7 +99,7 @@ impl Source {
                     .get(&last)
                     .is_none_or(|hash: &Vec<u8>| piece.state_hash == *hash)
                     .then_some(())
-                    .ok_or(FORKED.to_owned())
+                    .ok_or(Unfit::Forked)
             } else if first <= self.last.index + 1 && !is_at_target {
                 let applied = self.apply(&piece, following.until_ms, &mut hashes);
                 is_at_target = applied.is_ok() && self.last.index < last;
@@ -100,7 +110,7 @@ impl Source {
             known = self.last.index.max(known);
             if let Err(why) = applied {
                 replayed.problems.push(format!("`{name}` was not replayed: {why}"));
-                replayed.differs |= why == DIFFERS;
+                replayed.differs |= matches!(why, Unfit::Differs);
                 forks.push(piece);
             } else if last > known {
                 if first > known + 1 {
@@ -136,36 +146,44 @@ impl Source {
         piece: &Piece,
         until_ms: Option<u64>,
         hashes: &mut BTreeMap<u64, Vec<u8>>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Unfit> {
         let (mut state, mut changes) = (self.state.clone(), Changes::default());
         let mut reached = (state.clone(), self.last, 0);
         let mut last = self.last.index;
         let mut is_wanted = true;
         let mut passed = Vec::new();
-        // For a piece with commands: whether today's rules have refused one.
-        let mut has_refusal = None;
+        let mut has_refusal = false;
+        let finalised_at = if self.migration_events > 0 { last_finalising(piece) } else { None };
         for entry in &piece.entries {
-            let entry = convert::entry_back(entry.clone()).map_err(|error| error.to_string())?;
+            let entry = convert::entry_back(entry.clone())?;
             let id = entry.log_id;
             if id.index <= self.last.index {
                 continue;
             } else if id.index != last + 1 {
-                return Err(format!("it lacks entry {}", last + 1));
+                return Err(io::Error::other(format!("it lacks entry {}", last + 1)).into());
             }
             last = id.index;
-            let content = machine::read_entry(&mut StoredMembership::default(), entry).map_err(|it| it.to_string())?;
+            let content = machine::read_entry(&mut StoredMembership::default(), entry)?;
             is_wanted &= content.as_ref().zip(until_ms).is_none_or(|((time_ms, _), until_ms)| *time_ms <= until_ms);
             match content {
                 Some((_, Content::Results(results))) => {
                     state.apply_entry(&results, &mut changes).map_err(|why| match machine::misfit(last, why) {
-                        Fatal::Newer { .. } => "it needs a newer version of Selvedge",
-                        _ => FORKED,
+                        Fatal::Newer { .. } => Unfit::Newer,
+                        _ => Unfit::Forked,
                     })?;
                     passed.push((last, state.state_hash().to_vec()));
                 }
                 Some((time_ms, commands)) => {
-                    let is_refused = self.decide_again(&mut state, time_ms, commands, &mut changes);
-                    *has_refusal.get_or_insert(false) |= is_refused.map_err(|why| format!("entry {last}: {why}"))?;
+                    let commands = tail::commands(commands).map_err(|_| Unfit::Differs)?;
+                    if !finalises(&commands) {
+                        let decide = || state.apply_all(time_ms, &commands, &mut changes);
+                        let outcomes = catching(decide).map_err(|_| Unfit::Differs)?;
+                        has_refusal |= outcomes.iter().any(|outcome| matches!(outcome, Outcome::Refused(_)));
+                    } else if finalised_at == Some(last) {
+                        // The migration has done its work, but its events took numbers, which later IDs continue.
+                        let position = state.position();
+                        state.overwrite(&[], Id::new(position.epoch, position.seq + self.migration_events));
+                    }
                 }
                 None => {}
             }
@@ -175,36 +193,33 @@ impl Source {
         }
         // A state that was migrated, or decided by other rules, has another hash.
         let is_converted = state.meta().entry.is_none();
-        if is_converted && !has_rows_of(&state, piece, has_refusal == Some(true)) {
-            return Err(DIFFERS.to_owned());
+        if is_converted && !has_rows_of(&state, piece, has_refusal) {
+            return Err(Unfit::Differs);
         } else if !is_converted && state.state_hash() != piece.state_hash[..] {
-            return Err(FORKED.to_owned());
+            return Err(Unfit::Forked);
         }
+        self.migration_events = 0;
         hashes.extend(passed);
         hashes.insert(last, piece.state_hash.clone());
         (self.state, self.last) = (reached.0, reached.1);
         self.newer_history.extend(changes.history.drain(..reached.2));
         Ok(())
     }
+}
 
-    /// Decides the commands of an entry of 0.5.0 by today's rules. Returns true if one is refused.
-    fn decide_again(
-        &self,
-        state: &mut State,
-        time_ms: u64,
-        content: Content,
-        changes: &mut Changes,
-    ) -> io::Result<bool> {
-        let commands = tail::commands(content)?;
-        if let [Command { body: Body::RaiseMinVersion(_), .. }] = commands[..] {
-            // The migration has done its work, but its events took numbers, which later IDs continue.
-            let position = state.position();
-            state.overwrite(&[], Id::new(position.epoch, position.seq + self.migration_events));
-            return Ok(false);
-        }
-        let outcomes = catching(|| state.apply_all(time_ms, &commands, changes)).map_err(io::Error::other)?;
-        Ok(outcomes.iter().any(|outcome| matches!(outcome, Outcome::Refused(_))))
-    }
+/// In 0.5.0, finalising had an entry of its own.
+fn finalises(commands: &[Command]) -> bool {
+    matches!(commands, [Command { body: Body::RaiseMinVersion(_), .. }])
+}
+
+/// The index of the last attempt to finalise: earlier ones were refused.
+fn last_finalising(piece: &Piece) -> Option<u64> {
+    piece.entries.iter().rev().find_map(|entry| {
+        let entry = convert::entry_back(entry.clone()).ok()?;
+        let index = entry.log_id.index;
+        let (_, content) = machine::read_entry(&mut StoredMembership::default(), entry).ok()??;
+        finalises(&tail::commands(content).ok()?).then_some(index)
+    })
 }
 
 /// Returns true if a replay by today's rules has led to the objects that a piece of 0.5.0 ends with. Other rules may write

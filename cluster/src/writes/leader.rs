@@ -253,9 +253,10 @@ impl Waiting {
     }
 }
 
-/// Waits until every entry in the log is applied. Returns false after a timeout, or if `leader` was replaced.
+/// Waits until every entry in the log is applied, to intact rows. Returns false after a timeout, or if `leader` was replaced.
 async fn applies_whole_log(core: &Core, leader: LeaderId) -> bool {
     let wait = async {
+        core.published.checked().await;
         let log = core.raft.with_raft_state(|raft| (raft.vote_ref().leader_id, raft.log_ids.last().map(|id| id.index)));
         let Ok((current, last)) = log.await else { return false };
         let mut applied = core.published.applied();

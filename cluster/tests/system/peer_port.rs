@@ -12,8 +12,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use selvedge_cluster::restore::Source;
 use selvedge_cluster::{ENTRIES_IN_FLIGHT_MAX, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, RAFT_MESSAGE_BYTES_MAX};
 use selvedge_domain::command::{
-    AddSecretKey, COMMAND_BYTES_MAX, CaStep, ChangeCa, EmergencyRotation, PutBroker, PutSealingKey, RecoverFromTheft,
-    Suspects,
+    AddSecretKey, CaStep, ChangeCa, EmergencyRotation, PutBroker, PutSealingKey, RecoverFromTheft, Suspects,
 };
 use selvedge_domain::decide::VERSION;
 use selvedge_domain::rows::{CaAuthority, KeyShare, SecretScope};

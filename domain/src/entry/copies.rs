@@ -133,13 +133,13 @@ impl<'a> Writer<'a> {
 const BLOCK_BYTES: usize = 64;
 
 fn common_start(one: &[u8], other: &[u8]) -> usize {
-    let blocks = one.chunks_exact(BLOCK_BYTES).zip(other.chunks_exact(BLOCK_BYTES));
+    let blocks = one.as_chunks::<BLOCK_BYTES>().0.iter().zip(other.as_chunks().0);
     let same = blocks.take_while(|(one, other)| one == other).count() * BLOCK_BYTES;
     same + one[same..].iter().zip(&other[same..]).take_while(|(one, other)| one == other).count()
 }
 
 fn common_end(one: &[u8], other: &[u8]) -> usize {
-    let blocks = one.rchunks_exact(BLOCK_BYTES).zip(other.rchunks_exact(BLOCK_BYTES));
+    let blocks = one.as_rchunks::<BLOCK_BYTES>().1.iter().rev().zip(other.as_rchunks().1.iter().rev());
     let same = blocks.take_while(|(one, other)| one == other).count() * BLOCK_BYTES;
     let rest = one.iter().rev().skip(same).zip(other.iter().rev().skip(same));
     same + rest.take_while(|(one, other)| one == other).count()

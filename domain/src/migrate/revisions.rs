@@ -8,6 +8,14 @@ use crate::rows::{Group, Replaced, Revision};
 use crate::state::{Table, decoded};
 use crate::{Actor, Changes, State};
 
+impl State {
+    /// Returns false if a revision precedes the migration that gave the local directory's groups a history.
+    pub fn revision_has_all_lists(&self, revision: u64) -> bool {
+        let mut raised_later = self.rows::<Revision>().filter(|row| row.number > revision && row.version_before != 0);
+        raised_later.all(|row| has_all_lists(row.version_before))
+    }
+}
+
 /// Returns false if the revisions of a version lack the members of the local directory's groups.
 pub(crate) fn has_all_lists(version: u32) -> bool {
     version >= 5

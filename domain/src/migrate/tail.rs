@@ -13,7 +13,8 @@ use prost::Message as _;
 use super::raise;
 use crate::decide::{Draft, VERSION, VERSION_MIN};
 use crate::history::Cause;
-use crate::{Actor, Body, Changes, Command, Envelope, Event, Id, JournalRow, RowChange, State};
+use crate::rows::{Cluster, Positions};
+use crate::{Actor, Body, Changes, Command, Envelope, Event, Id, JournalRow, Outcome, Rejected, RowChange, State};
 
 /// A conversion in progress.
 pub struct Tail {
@@ -23,6 +24,8 @@ pub struct Tail {
     stored: VecDeque<Vec<(Envelope, Vec<u8>)>>,
     /// Events whose rows are written, but which have no place in the journal yet.
     withheld: Vec<Envelope>,
+    /// The position of the last stored event.
+    stored_upto: Id,
 }
 
 /// Today's rules do not lead to the event that the earlier release stored at this position.
@@ -36,9 +39,16 @@ impl State {
         self.is_initialised() && self.version() < VERSION_MIN
     }
 
-    /// The same for the state that has this row in [`Table::Cluster`](crate::state::Table::Cluster).
+    /// Returns true if a conversion has written the event with this position again, because a crash had lost it. Its bytes
+    /// may differ from those that machines have seen signed.
+    pub fn was_decided_again(&self, position: Id) -> bool {
+        let positions = self.cluster().and_then(|cluster| cluster.decided_again);
+        positions.is_some_and(|positions| positions.after < position && position <= positions.upto)
+    }
+
+    /// [`State::needs_conversion`] for the state that has this row in [`Table::Cluster`](crate::state::Table::Cluster).
     pub fn needs_conversion_with(cluster: &[u8]) -> bool {
-        crate::rows::Cluster::decode(cluster).is_ok_and(|cluster| cluster.version < VERSION_MIN)
+        Cluster::decode(cluster).is_ok_and(|cluster| cluster.version < VERSION_MIN)
     }
 
     /// Takes the rows to the newest version, and keeps the position. Returns the events that would say so.
@@ -56,19 +66,26 @@ impl Tail {
     /// Migrates the rows, if they need it. `journal` has the stored events after the state's position.
     pub fn begin(mut state: State, journal: Vec<JournalRow>) -> Self {
         let stored = whole_commands(state.position(), journal);
+        let last = stored.back().and_then(|events| events.last()?.0.id);
+        let stored_upto = last.unwrap_or(state.position());
         let mut changes = Changes::default();
         let withheld = if state.needs_conversion() { state.migrate_quietly(&mut changes) } else { Vec::new() };
         state.close_record(&mut changes, 0);
-        Self { state, changes, stored, withheld }
+        Self { state, changes, stored, withheld, stored_upto }
     }
 
     /// Decides the next command of the log by today's rules. After an error or a panic, the conversion must be dropped.
-    pub fn replay(&mut self, time_ms: u64, command: &Command) -> Result<(), Mismatch> {
+    ///
+    /// Returns a refusal unless stored events show that the earlier release refused the command too.
+    pub fn replay(&mut self, time_ms: u64, command: &Command) -> Result<Option<Rejected>, Mismatch> {
         let Some(next) = self.stored.front().and_then(|events| events.first()).map(|(envelope, _)| envelope) else {
-            if !matches!(command.body, Body::RaiseMinVersion(_)) {
-                self.state.apply(time_ms, command, &mut self.changes);
+            if matches!(command.body, Body::RaiseMinVersion(_)) {
+                return Ok(None);
             }
-            return Ok(());
+            return Ok(match self.state.apply(time_ms, command, &mut self.changes) {
+                Outcome::Done { .. } => None,
+                Outcome::Refused(rejected) => Some(rejected),
+            });
         };
         let mismatch = Mismatch(next.id.unwrap_or_default());
         if let Body::RaiseMinVersion(raise) = &command.body {
@@ -77,7 +94,7 @@ impl Tail {
             if is_its && next.proposer == command.proposer && next.time_ms == time_ms.max(self.state.time_ms()) {
                 self.keep_stored_events();
             }
-            return Ok(());
+            return Ok(None);
         }
 
         let before = self.state.clone();
@@ -99,7 +116,7 @@ impl Tail {
             self.keep_stored_events();
         }
         self.changes.append(decided);
-        Ok(())
+        Ok(None)
     }
 
     /// The number of events that have no place in the journal yet.
@@ -126,7 +143,15 @@ impl Tail {
     /// Ends the conversion on the broker `node`, and emits the withheld events that are still true.
     pub fn end(mut self, node: u64) -> Result<(State, Changes), Mismatch> {
         let withheld = std::mem::take(&mut self.withheld);
+        let after = self.stored_upto;
         let (mut state, mut changes) = self.end_quietly()?;
+        if let Some(cluster) = state.cluster().filter(|_| state.position() > after) {
+            let decided_again = Some(Positions { after, upto: state.position() });
+            let mut draft = Draft::by(&mut state, &mut changes, 0, node, Actor::BROKER);
+            draft.put_quiet(&Cluster { decided_again, ..cluster });
+            draft.finish(Cause::Admin);
+            state.close_record(&mut changes, 0);
+        }
         let still_true = withheld.into_iter().filter_map(|mut envelope| {
             // Stored events have the old version.
             if let Some(Event::ClusterPut(cluster)) = &mut envelope.event {
@@ -184,7 +209,7 @@ fn created(rows: &[RowChange], after: Id, upto: u64) -> BTreeSet<(Id, u8)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rows::{Cluster, User};
+    use crate::rows::User;
     use crate::testing::{NODE, Replica, apply, objects, user};
 
     /// What a crash of 0.5.0 left.
@@ -214,7 +239,7 @@ mod tests {
     impl Crash {
         fn convert(&self) -> Result<(State, Changes), Mismatch> {
             let mut tail = Tail::begin(self.stored.clone(), self.journal.clone());
-            self.log.iter().try_for_each(|command| tail.replay(self.lost.time_ms(), command))?;
+            self.log.iter().try_for_each(|command| tail.replay(self.lost.time_ms(), command).map(drop))?;
             tail.end(NODE)
         }
     }
@@ -228,7 +253,7 @@ mod tests {
         assert_eq!(changes.journal[..crash.journal.len()], crash.journal);
         let [announced] = &changes.events[crash.journal.len()..] else { panic!("{:?}", changes.events) };
         assert!(announced.last && matches!(&announced.event, Some(Event::ClusterPut(it)) if it.version == VERSION));
-        assert!(state.is_same(&crash.lost) && state.adds_up());
+        assert!(state.is_same(&crash.lost) && state.adds_up() && !state.was_decided_again(crash.lost.position()));
         let chain = |hash: Vec<u8>, row: &JournalRow| Envelope::chain(&hash, &row.bytes).to_vec();
         assert_eq!(changes.journal.iter().fold(crash.stored.meta.journal_hash, chain), state.meta.journal_hash);
     }
@@ -238,7 +263,13 @@ mod tests {
         let mut crash = crash();
         while crash.journal.pop().is_some() {
             let (state, changes) = crash.convert().unwrap();
-            assert!(state.is_same(&crash.lost), "{} events", crash.journal.len());
+            let mut expected = crash.lost.clone();
+            expected
+                .put(&Cluster { decided_again: state.cluster().unwrap().decided_again, ..expected.cluster().unwrap() });
+            assert!(state.is_same(&expected), "{} events", crash.journal.len());
+            let end = crash.lost.position();
+            assert!(state.was_decided_again(end) && !state.was_decided_again(crash.stored.position()));
+            assert!(!state.was_decided_again(state.position()));
             assert_eq!(changes.journal[..crash.journal.len()], crash.journal);
             assert_eq!(state.position().seq, crash.lost.position().seq + 1);
         }

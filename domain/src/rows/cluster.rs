@@ -56,6 +56,20 @@ pub struct Cluster {
     /// `None` until the autopilot is first turned on.
     #[prost(message, optional, tag = "22")]
     pub autopilot: Option<Autopilot>,
+    /// See [`State::was_decided_again`](crate::State::was_decided_again).
+    #[prost(message, optional, tag = "23")]
+    pub decided_again: Option<Positions>,
+}
+
+/// A range of positions in the log.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct Positions {
+    /// The one before the first.
+    #[prost(message, required, tag = "1")]
+    pub after: Id,
+    /// The last one.
+    #[prost(message, required, tag = "2")]
+    pub upto: Id,
 }
 
 /// The settings of the autopilot, which chooses the voters among the brokers with the role `voter`.

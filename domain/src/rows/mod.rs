@@ -50,7 +50,8 @@ pub use ca::{AuthorityStanding, Ca, CaAuthority, CaImported, CaPhase};
 pub use channel::Channel;
 pub(crate) use cluster::ClusterStanding;
 pub use cluster::{
-    Autopilot, Broker, BrokerRole, BrokerStanding, Client, ClientOutcomes, Cluster, Idempotency, KeptOutcome, Region,
+    Autopilot, Broker, BrokerRole, BrokerStanding, Client, ClientOutcomes, Cluster, Idempotency, KeptOutcome,
+    Positions, Region,
 };
 pub use delegation::Delegation;
 pub use end::{Availability, Certificate, Connector, Device, EnrolKey, EnrolKind, Enrolment, Workload};

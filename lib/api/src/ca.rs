@@ -91,7 +91,7 @@ pub struct AuthorityView {
     pub expires_ms: u64,
     /// True once that time has passed.
     pub expired: bool,
-    /// SHA-256 of its root certificate, hexadecimal; null before cluster version 4.
+    /// SHA-256 of its root certificate, hexadecimal; null for a CA that the log does not have yet.
     pub root_fingerprint: Option<String>,
     /// Name of your own CA, if that has signed this one.
     pub signed_by: Option<String>,
@@ -136,7 +136,7 @@ pub struct CaExport {
     pub fingerprint: String,
     /// The chains of the trusted CAs, as PEM.
     pub certificates: String,
-    /// The signed history of all CAs; null before cluster version 4.
+    /// The signed history of all CAs; null for a CA that the log does not have yet.
     pub history: Option<Value>,
 }
 

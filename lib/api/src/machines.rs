@@ -23,7 +23,7 @@ pub struct MachineView {
     /// True if quarantined after a restore and not yet released.
     pub held: bool,
     /// The build that it reports: at most 64 printable ASCII characters, and empty if it reports none. Null unless it
-    /// is connected to a broker that supports cluster version 3.
+    /// is connected.
     pub build: Option<String>,
     /// The IP address that it connects from, as a broker sees it; null whenever `build` is.
     pub address: Option<String>,

@@ -117,7 +117,9 @@ impl Backups {
             Collected::Piece { bytes, end, state } => (bytes, end, state),
             Collected::Nothing => return Ok(false),
             Collected::Unavailable => {
-                tracing::info!("recent changes do not fit into a piece; a full backup follows");
+                tracing::info!(
+                    "the log no longer has the recent changes, or they do not fit into a piece; a full backup follows"
+                );
                 let path = self.source.node_dir.join(CURSOR_FILE);
                 return fs::remove_file(&path).await.map(|()| false).map_err(Error::file("delete", &path));
             }

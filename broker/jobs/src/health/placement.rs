@@ -55,6 +55,9 @@ pub(super) fn examine(state: &State, status: &Status) -> (Option<Finding>, Optio
 
 /// Why this broker has no lease, as far as it can tell.
 pub(crate) fn why_no_lease(state: &State, status: &Status) -> String {
+    if status.version < state.version() {
+        return "its data is converted only once all brokers have been stopped and upgraded (SE0129)".to_owned();
+    }
     let members = members(state, status);
     let tolerance = Tolerance::of(&members);
     if tolerance.has_quorum() {

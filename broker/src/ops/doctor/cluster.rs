@@ -25,6 +25,8 @@ const LOST_END: &str = "SE0118";
 const LEASE: &str = "SE0413";
 /// The version of the rules in force.
 const RULES: &str = "SE0105";
+/// The data of an earlier release.
+const CONVERSION: &str = "SE0129";
 /// Keys that seal secrets.
 const SECRETS: &str = "SE0422";
 /// After this time, a new broker should have the keys, and every broker a new key.
@@ -256,7 +258,16 @@ fn lease(config: &Valid<Config>, stored: &AtRest, report: &mut Report) {
 /// An upgraded cluster keeps its version until an owner finalises the upgrade.
 fn rules(stored: &AtRest, report: &mut Report) {
     let version = stored.state.version();
-    if version < VERSION {
+    if stored.state.needs_conversion() {
+        let message =
+            format!("a release before 0.6.0 wrote this data (cluster version {version}), and it is not converted yet");
+        report.warn(
+            CONVERSION,
+            "rules",
+            message,
+            "stop all brokers, install this release on each, then start them".to_owned(),
+        );
+    } else if version < VERSION {
         let message = format!("the cluster version is {version}, and this build supports {VERSION}");
         let next = "once every broker runs this build, finalise the upgrade with `selvedge cluster finalise`; \
             this cannot be undone";

@@ -257,7 +257,7 @@ fn show(restored: &Restored, of: &OfBroker, token: Option<&str>) -> anyhow::Resu
     }
     for it in &restored.left_out {
         output::line(format_args!(
-            "left out  entry {}: `{}` by {} at {}: {} (SE0129)",
+            "left out  entry {}: `{}` by {} at {}: {}",
             it.index,
             it.command,
             it.actor,

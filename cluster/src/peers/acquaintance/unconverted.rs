@@ -35,8 +35,10 @@ impl Acquaintances {
 
     /// What this broker reports while it is unconverted.
     pub(super) fn own_unconverted(&self) -> Option<wire::Unconverted> {
+        let journal = self.inner.conversion.journal()?;
         Some(wire::Unconverted {
-            journal_end: self.inner.conversion.journal_end()?,
+            journal_end: journal.last,
+            journal_events: journal.last - journal.compacted,
             is_voter: self.membership().voter_ids().any(|voter| voter == self.inner.own),
             converter: self.converter().unwrap_or(0),
         })

@@ -63,6 +63,7 @@ pub(super) fn init(draft: &mut Draft, init: &InitCluster) -> Result<(), Rejected
         rolled_back_ms: 0,
         version_1_until: None,
         autopilot: None,
+        decided_again: None,
         longest_lease_ms: 0,
         limits: BTreeMap::new(),
     }));

@@ -94,5 +94,7 @@ async fn missing_from(ground: &dyn Ground, state: &State, signed: &SignedCheckpo
         std::cmp::Ordering::Equal => state.meta().journal_hash,
         std::cmp::Ordering::Less => ground.journal_hash(checkpoint.seq).await?,
     };
-    (hash != checkpoint.journal_hash).then_some(checkpoint)
+    let differs =
+        hash != checkpoint.journal_hash && !state.was_decided_again(Id::new(checkpoint.epoch, checkpoint.seq));
+    differs.then_some(checkpoint)
 }

@@ -43,6 +43,8 @@ pub(crate) async fn show(State(context): State<Arc<Context>>, caller: Caller, Se
     let cluster = state.cluster().unwrap_or_default();
     let newest = status.members.iter().filter_map(|member| member.version).max();
     let version_next = newest.filter(|newest| *newest > cluster.version);
+    // An unconverted broker reads its rows as if they were converted.
+    let version = if context.cluster.is_unconverted() { status.version } else { cluster.version };
     let broker = |row: Broker| {
         let load = context.routing.as_ref().and_then(|routing| routing.load(row.node));
         let member = status.members.iter().find(|member| member.node == row.node);
@@ -81,7 +83,7 @@ pub(crate) async fn show(State(context): State<Arc<Context>>, caller: Caller, Se
         cluster_id: hex::encode(&cluster.cluster_id),
         trust_domain: cluster.trust_domain.clone(),
         pin: context.anchors.pin().to_string(),
-        version: cluster.version,
+        version,
         version_next,
         epoch: status.epoch,
         held_before_epoch: cluster.held_before_epoch,

@@ -4,13 +4,10 @@ use std::collections::BTreeSet;
 
 use selvedge_domain::command::Apply;
 use selvedge_domain::end_date::has_passed;
-use selvedge_domain::rows::{AdminRole, Group, Reference, Revision};
+use selvedge_domain::rows::{AdminRole, Group, Reference};
 use selvedge_domain::spec::{self, Object};
 use selvedge_domain::words::some_of;
 use selvedge_domain::{State, policy};
-
-/// Stored revisions of earlier cluster versions lack the members of invited groups.
-const FIRST_VERSION_WITH_LISTS: u32 = 5;
 
 pub(crate) fn warnings(before: &State, after: &State, applied: &Apply) -> Vec<String> {
     let mut warnings = Vec::from_iter(applied.restores.and_then(|revision| left_alone(before, revision)));
@@ -26,9 +23,7 @@ pub(crate) fn warnings(before: &State, after: &State, applied: &Apply) -> Vec<St
 
 /// The groups whose members are unknown at a revision, because it precedes their migration.
 fn left_alone(state: &State, revision: u64) -> Option<String> {
-    let precedes_lists =
-        |row: Revision| row.number > revision && (1..FIRST_VERSION_WITH_LISTS).contains(&row.version_before);
-    if !state.rows::<Revision>().any(precedes_lists) {
+    if state.revision_has_all_lists(revision) {
         return None;
     }
     let then = state.at_revision(revision)?;
@@ -36,7 +31,7 @@ fn left_alone(state: &State, revision: u64) -> Option<String> {
     let names = Vec::from_iter(state.listed_groups().filter(is_unknown).map(|it| format!("`{}`", it.display_name)));
     (!names.is_empty()).then(|| {
         format!(
-            "the rollback leaves {} alone: the history of invited groups begins with cluster version 5",
+            "the rollback leaves {} alone: the history of invited groups begins with release 0.5.0",
             some_of(&names)
         )
     })
@@ -69,6 +64,7 @@ fn not_admitted(state: &State, written: &spec::Group, group: &Group, is_rollback
 mod tests {
     use prost::Message as _;
     use selvedge_domain::command::{AddUser, ChangeUser, Invite, SetEndDate, UserChange};
+    use selvedge_domain::rows::Revision;
     use selvedge_domain::rows::Row as _;
     use selvedge_domain::testing::{Replica, apply, objects};
     use selvedge_domain::{Body, Id};
