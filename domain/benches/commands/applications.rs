@@ -1,9 +1,9 @@
 //! Transactions of applications and policies, by an administrator, a team lead and a publisher.
 
-use selvedge_domain::command::{Apply, ApplyPut, LogIn, LogInOn, Publish, RaiseMinVersion, Service};
+use selvedge_domain::command::{Apply, ApplyPut, LogIn, LogInOn, Publish, Service};
 use selvedge_domain::rows::{ClaimValues, Proof};
 use selvedge_domain::spec::{Edit, Key, Kind, Object};
-use selvedge_domain::testing::{Replica, apply, group_objects, objects};
+use selvedge_domain::testing::{apply, objects};
 use selvedge_domain::{Actor, Body, policy};
 
 use crate::{Bench, configuration, names, people, secret};

@@ -3,7 +3,7 @@
 use selvedge_domain::command::*;
 use selvedge_domain::rows::{self, AdminRole, EnrolKind, ProviderSession, Sealed, SecretScope};
 use selvedge_domain::spec::Kind;
-use selvedge_domain::testing::{self, NODE, Replica, apply, user};
+use selvedge_domain::testing::{self, NODE, apply, user};
 use selvedge_domain::{Id, policy};
 
 use crate::applications::{deletes, policies, renames, segment};
