@@ -96,6 +96,11 @@ fn released_build_32067160_keeps_what_a_team_lead_manages_with_the_cli() {
     released(&format!("apply --prune -f {}", text(&export)));
     assert_eq!(deployment.ok(&words("get -o yaml")), before);
 
+    // An administrator's file has disabled it now.
+    assert!(
+        said(&as_lead(deployment, "app delete books").output().unwrap()).contains("an administrator has disabled it")
+    );
+    released("app enable books");
     lead(deployment, "app delete books");
     deployment.ok(&words("delegation delete pay --wait enforced"));
     assert!(said(&as_lead(deployment, "get").output().unwrap()).contains("forbidden"));

@@ -35,11 +35,6 @@ fn released_build_32067160_is_stopped_under_load_and_started_with_this_one() {
     shop.deployment.connector("connector", &["shop.internal"]);
     let ann = shop.deployment.client("ann", "ann@test.example");
     let [ssh] = free_ports();
-    let ports = format!("'{}', '{}'", shop.app.port(), ssh.port());
-    shop.deployment.apply_lines(&format!(
-        "{{kind: Segment, name: shop, hosts: [shop.internal], tcp: [{ports}], connector_groups: [here], hold_s: 300}}"
-    ));
-    let address = shop.listener(&ann);
 
     let dir = shop.deployment.path("");
     let dir = text(&dir);
@@ -53,6 +48,13 @@ fn released_build_32067160_is_stopped_under_load_and_started_with_this_one() {
     );
     let _sshd = Process::spawn(Command::new("sh").args(["-c", &server]));
     wait("sshd", || TcpStream::connect(ssh).is_ok());
+    // Only now, or the connector would find the server down.
+    let ports = format!("'{}', '{}'", shop.app.port(), ssh.port());
+    shop.deployment.apply_lines(&format!(
+        "{{kind: Segment, name: shop, hosts: [shop.internal], tcp: [{ports}], connector_groups: [here], hold_s: 300}}"
+    ));
+    let address = shop.listener(&ann);
+
     let config = format!(
         "Port {}\nIdentityFile {dir}/key\nStrictHostKeyChecking no\nUserKnownHostsFile /dev/null\nLogLevel ERROR\n\
          ProxyCommand {} client nc %h %p --state {}\n",
