@@ -3,16 +3,19 @@
 //! Those brokers stand at different positions, and their logs hold commands that no follower can apply. So an
 //! *unconverted* broker applies nothing, never stands for election, and speaks to no older broker. One of them converts
 //! its state and its whole log ([`choice`]), and installs the result as a snapshot that ends after that log. It then has
-//! the best log, is elected, and sends the snapshot to the others, as to any broker that joins later.
+//! the best log, is elected, and sends the snapshot to the others, as to any broker that joins later. They keep their
+//! own events and history ([`bridge`]).
 //!
 //! **Invariant:** until a broker converts or receives that snapshot, the earlier release still starts on its directory.
 
+pub(crate) mod bridge;
 mod choice;
 pub(crate) mod tail;
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -44,7 +47,10 @@ const INTERVALS_PER_WARNING: u32 = 100;
 
 /// Whether this broker is unconverted.
 #[derive(Default)]
-pub(crate) struct Conversion(Mutex<Option<Unconverted>>);
+pub(crate) struct Conversion {
+    pending: Mutex<Option<Unconverted>>,
+    failed_bridges: AtomicU32,
+}
 
 struct Unconverted {
     /// The rows as they are stored.
@@ -76,20 +82,18 @@ impl Conversion {
         }
         snapshot::save(store, &path).map_err(Error::State)?;
         tracing::info!(saved = %path.display(), "an earlier release wrote this data; converting it once a majority is present");
-        Ok(Self(Mutex::new(Some(Unconverted {
-            stored: None,
-            journal: JournalBounds { last: store.stored_journal_end()?, ..store.journal_bounds()? },
-        }))))
+        let journal = JournalBounds { last: store.stored_journal_end()?, ..store.journal_bounds()? };
+        Ok(Self { pending: Mutex::new(Some(Unconverted { stored: None, journal })), ..Self::default() })
     }
 
     /// The range of the stored events, while this broker is unconverted.
     pub(crate) fn journal(&self) -> Option<JournalBounds> {
-        self.0.lock().as_ref().map(|unconverted| unconverted.journal)
+        self.pending.lock().as_ref().map(|unconverted| unconverted.journal)
     }
 
     /// The cluster version of the stored rows, while this broker is unconverted.
     pub(crate) fn stored_version(&self) -> Option<u32> {
-        self.0.lock().as_ref()?.stored.as_ref().map(State::version)
+        self.pending.lock().as_ref()?.stored.as_ref().map(State::version)
     }
 
     pub(crate) fn is_pending(&self) -> bool {
@@ -98,7 +102,7 @@ impl Conversion {
 
     /// Takes note of a state that was read from the store, and returns the one to publish.
     pub(crate) fn loaded(&self, state: State) -> State {
-        let mut pending = self.0.lock();
+        let mut pending = self.pending.lock();
         match &mut *pending {
             Some(Unconverted { stored: stored @ None, .. }) => stored.insert(state).migrated(),
             _ => {
@@ -109,7 +113,7 @@ impl Conversion {
     }
 
     fn stored(&self) -> Option<State> {
-        self.0.lock().as_ref()?.stored.clone()
+        self.pending.lock().as_ref()?.stored.clone()
     }
 }
 

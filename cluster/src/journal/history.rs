@@ -178,27 +178,34 @@ fn forget(store: &StateStore, retention: Retention) -> io::Result<Head> {
     Ok(missing)
 }
 
-/// Fetches the records that end at a head. Returns the head before them, unless the broker had none.
+/// Stores another broker's records that end at a head. Returns the head before them, unless it had none.
 async fn fetch(core: &Arc<Core>, node: u64, missing: &Head, installs: u64) -> Result<Option<Head>, Error> {
+    let (rows, mut before): (Vec<_>, Vec<_>) = ask(core, node, missing.clone()).await?.into_iter().unzip();
+    let store = core.store.clone();
+    let stored = core.blocking.run(move || store.put_older_history(&rows, installs).map_err(io::Error::other));
+    stored.await.map_err(Error::State)?;
+    Ok(before.pop())
+}
+
+/// Returns some of another broker's records that end at a head, newest first, each with the head before it.
+pub(crate) async fn ask(core: &Arc<Core>, node: u64, mut head: Head) -> Result<Vec<(JournalRow, Head)>, Error> {
     let mut client = core.peer_client(node, Purpose::Snapshot);
-    let asked = tokio::time::timeout(FETCH_TIMEOUT, client.history(wire::HistoryRequest { upto: missing.number }));
+    let asked = tokio::time::timeout(FETCH_TIMEOUT, client.history(wire::HistoryRequest { upto: head.number }));
     let reply = asked.await.map_err(|_| Error::TimedOut)?;
     let reply = reply.map_err(|status| Error::Peer { node, status: Box::new(status) })?.into_inner();
-    let (store, mut head) = (core.store.clone(), missing.clone());
-    let stored = core.blocking.run(move || {
+    let checked = core.blocking.run(move || {
         let mut rows = Vec::new();
         for bytes in reply.records {
             let Some(record) = head.open(&bytes) else {
                 tracing::error!(node, number = head.number, "another broker's history does not match this cluster's");
                 break;
             };
-            rows.push(JournalRow { seq: head.number, bytes });
+            rows.push((JournalRow { seq: head.number, bytes }, record.previous.clone()));
             head = record.previous;
         }
-        store.put_older_history(&rows, installs).map_err(io::Error::other)?;
-        Ok((!rows.is_empty()).then_some(head))
+        Ok(rows)
     });
-    stored.await.map_err(Error::State)
+    checked.await.map_err(Error::State)
 }
 
 /// Answers another broker.

@@ -8,22 +8,24 @@
 pub(crate) mod commands;
 pub(crate) mod events;
 pub(crate) mod history;
+pub(crate) mod piece;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{Stream, StreamExt as _};
+use futures::Stream;
 use prost::Message as _;
 use selvedge_domain::command::CompactJournal;
 use selvedge_domain::limits::JOURNAL_MARK_EVERY;
 use selvedge_domain::{Asker, Body, Envelope};
 use selvedge_proto::peer as wire;
-use selvedge_storage::state::{JournalRow, StateStore};
+use selvedge_storage::state::StateStore;
 use selvedge_types::Backoff;
 use tokio::time::Instant;
 use tonic::{Request, Status};
 
+use self::piece::{Chained, Piece};
 use crate::blocking::Abandoned;
 use crate::core::Core;
 use crate::error::Error;
@@ -39,8 +41,6 @@ const FETCH_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a broker whose events do not match this cluster's is left alone; doubled each time, up to the maximum.
 const DIFFERS_PAUSE_MIN: Duration = Duration::from_secs(10);
 const DIFFERS_PAUSE_MAX: Duration = Duration::from_secs(600);
-/// Timeout for the next part of a piece.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for the others to report what they have.
 const HOLDERS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Rows of one piece.
@@ -321,52 +321,19 @@ async fn fetch_from_any(core: &Arc<Core>, begin: u64, differing: &mut Differing)
 
 /// Fetches one piece that ends at a row. Returns the number of rows, 0 if the other broker has none of them either.
 async fn fetch(core: &Arc<Core>, node: u64, upto_seq: u64) -> Result<u64, Error> {
-    let failed = |status| Error::Peer { node, status: Box::new(status) };
     let store = core.store.clone();
     let known = core.blocking.run(move || store.journal_mark(upto_seq).map_err(std::io::Error::other));
     let Some(known) = known.await.map_err(Error::State)? else { return Ok(0) };
-    let mut client = core.peer_client(node, Purpose::Snapshot);
-    let asked = client.journal(Request::new(wire::JournalRequest { upto_seq }));
-    let parts = tokio::time::timeout(FETCH_TIMEOUT, asked).await.map_err(|_| Error::TimedOut)?;
-    let mut parts = parts.map_err(failed)?.into_inner();
-    let mut first: Option<wire::JournalPart> = None;
-    let (mut next, mut hash) = (0, Vec::new());
+    let Some(mut piece) = Piece::ask(core, node, upto_seq, known).await? else { return Ok(0) };
     let mut marks = Vec::new();
-    while let Some(part) = tokio::time::timeout(FETCH_TIMEOUT, parts.next()).await.map_err(|_| Error::TimedOut)? {
-        let part = part.map_err(failed)?;
-        let Some(_) = &first else {
-            if part.from_seq == 0 || part.from_seq > upto_seq {
-                return Ok(0);
-            }
-            (next, hash) = (part.from_seq, part.hash_before.clone());
-            first = Some(part);
-            continue;
-        };
-        let mut rows = Vec::with_capacity(part.rows.len());
-        for bytes in part.rows {
-            let seq = Envelope::decode(&*bytes).ok().and_then(|event| event.id).map(|id| id.seq);
-            if seq != Some(next) || next > upto_seq {
-                return Err(Error::Journal { seq: next });
-            }
-            let chained = Envelope::chain(&hash, &bytes);
-            if next.is_multiple_of(JOURNAL_MARK_EVERY) {
-                marks.push((next, chained));
-            }
-            hash = chained.to_vec();
-            rows.push(JournalRow { seq: next, bytes });
-            next += 1;
-        }
-        let store = core.store.clone();
+    while let Some(part) = piece.next_part().await? {
+        marks.extend(part.iter().filter_map(Chained::mark));
+        let (store, rows) = (core.store.clone(), Vec::from_iter(part.into_iter().map(|chained| chained.row)));
         let put = core.blocking.run(move || store.put_before_journal(&rows).map_err(std::io::Error::other));
         put.await.map_err(Error::State)?;
     }
-    let Some(first) = first.filter(|_| next == upto_seq + 1) else { return Ok(0) };
-    if hash != known {
-        return Err(Error::Journal { seq: upto_seq });
-    }
-    let (store, to_seq) = (core.store.clone(), first.from_seq - 1);
-    let lower =
-        move || store.lower_journal(upto_seq, to_seq, &first.hash_before, &marks).map_err(std::io::Error::other);
+    let (store, to_seq, hash) = (core.store.clone(), piece.after_seq, piece.hash_before);
+    let lower = move || store.lower_journal(upto_seq, to_seq, &hash, &marks).map_err(std::io::Error::other);
     let lowered = core.blocking.run(lower).await.map_err(Error::State)?;
     Ok(if lowered { upto_seq - to_seq } else { 0 })
 }

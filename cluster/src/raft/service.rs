@@ -17,6 +17,7 @@ use selvedge_proto::peer as wire;
 use selvedge_proto::peer::raft_server;
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::conversion::bridge;
 use crate::core::Core;
 use crate::metrics::PEER_REFUSED_TOTAL;
 use crate::peers::dial::Purpose;
@@ -258,7 +259,7 @@ impl raft_server::Raft for RaftService {
         not_beyond(&vote, head.last.as_ref())?;
         let path = self.snapshots.new_path();
         let mut file = std::fs::File::create(&path).map_err(|error| Status::internal(error.to_string()))?;
-        let data = SnapshotData::File(std::sync::Arc::new(SnapshotFile::new(path)));
+        let received = Arc::new(SnapshotFile::new(path));
         let mut next = Some(first.data);
         while let Some(bytes) = next {
             let write = move || file.write_all(&bytes).map(|()| file);
@@ -270,10 +271,12 @@ impl raft_server::Raft for RaftService {
             last_log_id: head.last.as_ref().map(convert::log_id_back),
             last_membership: convert::stored_membership_back(head.membership.as_ref()).map_err(bad)?,
         };
-        let (checked, said) = (data.clone(), meta.clone());
-        self.snapshots.blocking().run(move || checked.verify(&said)).await.map_err(bad)?;
-        let reply =
-            self.core.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: data }).await.map_err(stopped)?;
+        let (checked, said) = (received.clone(), meta.clone());
+        let state = self.snapshots.blocking().run(move || checked.verify(&said)).await.map_err(bad)?;
+        let bridge = bridge::fetch(&self.core, caller.node, state).await;
+        let bridge = bridge.map_err(|error| Status::unavailable(error.to_string()))?;
+        let snapshot = SnapshotData::Received(received, Arc::new(bridge));
+        let reply = self.core.raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await.map_err(stopped)?;
         Ok(Response::new(wire::SnapshotReply { vote: Some(convert::vote(&reply.vote)) }))
     }
 

@@ -14,7 +14,7 @@ use selvedge_domain::state::{Meta, StateHash, Table};
 use selvedge_domain::{Id, rows};
 use selvedge_proto::peer as wire;
 use selvedge_storage::inspect;
-use selvedge_storage::state::{self, ApplyBatch, StateStore};
+use selvedge_storage::state::{self, ApplyBatch, Bridge, StateStore};
 use serde::Serialize;
 
 use crate::at_rest::wait_written;
@@ -28,8 +28,10 @@ use crate::raft::types::{Snapshot, SnapshotMeta, TypeConfig};
 pub enum SnapshotData {
     /// Made on this broker.
     Checkpoint(Arc<Checkpoint>),
-    /// Received from another broker.
+    /// Received from another broker, and installed.
     File(Arc<SnapshotFile>),
+    /// Just received, with what lets this broker keep its journal and history. Only installed, never sent.
+    Received(Arc<SnapshotFile>, Arc<Bridge>),
     /// What converts this broker's own state, which keeps its journal and history. Only installed, never sent.
     Converted(Arc<ApplyBatch>),
 }
@@ -59,6 +61,15 @@ impl SnapshotFile {
     pub(crate) fn new(path: PathBuf) -> Self {
         Self { path }
     }
+
+    /// Checks that a received stream is intact and is what its sender announced; changes nothing. Blocks.
+    pub(crate) fn verify(&self, said: &SnapshotMeta) -> io::Result<Meta> {
+        let (_, meta, _) = read(&self.path)?;
+        if snapshot_meta(&meta)? != *said {
+            return Err(convert::invalid("the snapshot is not what its sender announced"));
+        }
+        Meta::decode(&*meta.domain).map_err(io::Error::other)
+    }
 }
 
 impl Drop for SnapshotFile {
@@ -81,20 +92,9 @@ impl SnapshotData {
         match self {
             Self::Checkpoint(checkpoint) => checkpoint.snapshot.export(to).map(drop).map_err(io::Error::other),
             Self::File(file) => io::copy(&mut BufReader::new(File::open(&file.path)?), &mut to).map(drop),
-            Self::Converted(_) => Err(convert::invalid("a conversion cannot be sent")),
-        }
-    }
-}
-
-impl SnapshotData {
-    /// Checks that a received stream is intact and is what its sender announced; changes nothing. Blocks.
-    pub(crate) fn verify(&self, said: &SnapshotMeta) -> io::Result<()> {
-        let Self::File(file) = self else { return Ok(()) };
-        let (_, meta, _) = read(&file.path)?;
-        if snapshot_meta(&meta)? == *said {
-            Ok(())
-        } else {
-            Err(convert::invalid("the snapshot is not what its sender announced"))
+            Self::Received(..) | Self::Converted(_) => {
+                Err(convert::invalid("a snapshot must be installed before it is sent"))
+            }
         }
     }
 }
@@ -167,23 +167,24 @@ impl Snapshots {
 
     /// Replaces the state with a snapshot. Blocks.
     pub(crate) fn install(&self, data: &SnapshotData) -> io::Result<()> {
-        let file = match data {
+        let (file, bridge) = match data {
             SnapshotData::Converted(batch) => {
                 self.store.drop_stored_tail().map_err(io::Error::other)?;
                 self.store.write(ApplyBatch::clone(batch), true).map_err(io::Error::other)?;
                 return self.build().map(drop);
             }
-            SnapshotData::File(file) => file.clone(),
+            SnapshotData::File(file) => (file.clone(), Arc::default()),
+            SnapshotData::Received(file, bridge) => (file.clone(), bridge.clone()),
             SnapshotData::Checkpoint(_) => {
                 let path = self.new_path();
                 let file = Arc::new(SnapshotFile::new(path.clone()));
                 let mut writer = BufWriter::new(File::create(&path)?);
                 data.write_to(&mut writer)?;
                 writer.flush()?;
-                file
+                (file, Arc::default())
             }
         };
-        let meta = self.store.install(open(&file.path)?).map_err(io::Error::other)?;
+        let meta = self.store.install_with(open(&file.path)?, &bridge).map_err(io::Error::other)?;
         let meta = decode_meta(&meta)?;
         let installed = Snapshot { meta: snapshot_meta(&meta)?, snapshot: SnapshotData::File(file) };
         let before = self.inner.lock().current.replace(installed);

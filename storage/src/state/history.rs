@@ -1,10 +1,11 @@
 //! The records of the history, by number. They share the key space of the state's metadata, so that the database stays
 //! readable by builds without a history.
 //!
-//! **Invariant:** the numbers have no gap. An install deletes all records, and older ones are added newest first.
+//! **Invariant:** the numbers have no gap. An install continues the records or deletes all, and older ones are added
+//! newest first.
 
 use std::io::{self, Read, Write};
-use std::ops::{ControlFlow, RangeInclusive};
+use std::ops::{ControlFlow, Range, RangeInclusive};
 use std::sync::atomic::Ordering;
 
 use super::{JournalRow, StateStore};
@@ -59,7 +60,7 @@ impl StateStore {
     pub fn forget_history(&self, number: u64) -> Result<(), Error> {
         let _side = self.settle(false)?;
         let mut batch = WriteBatch::new();
-        remove(&mut batch, number);
+        remove(&mut batch, 0..number);
         self.put(batch, false)
     }
 
@@ -115,8 +116,8 @@ pub(super) fn add<'a>(batch: &mut WriteBatch<'a>, rows: &'a [JournalRow]) {
     }
 }
 
-pub(super) fn remove(batch: &mut WriteBatch<'_>, before: u64) {
-    batch.delete_range(Space::StateMeta, key(0), key(before));
+pub(super) fn remove(batch: &mut WriteBatch<'_>, numbers: Range<u64>) {
+    batch.delete_range(Space::StateMeta, key(numbers.start), key(numbers.end));
 }
 
 fn key(number: u64) -> Vec<u8> {

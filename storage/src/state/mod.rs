@@ -12,12 +12,13 @@
 
 mod block;
 pub(crate) mod history;
+mod install;
 mod snapshot;
 #[cfg(test)]
 mod tests;
 
 use std::{
-    io::{Read, Write},
+    io::Write,
     ops::ControlFlow,
     path::Path,
     sync::{
@@ -32,6 +33,7 @@ use parking_lot::{Mutex, MutexGuard};
 use rustc_hash::FxBuildHasher;
 
 pub use history::read_history;
+pub use install::{Bridge, Continued};
 pub use selvedge_types::{JournalRow, RowChange};
 pub(crate) use snapshot::export;
 pub use snapshot::{Head, Snapshot, verify};
@@ -46,8 +48,6 @@ use crate::{
 pub const RESERVED_TABLE: u8 = 0xff;
 /// Maximum bytes waiting to be written, or for events, to be synced; beyond it the caller that applies entries blocks.
 const WAITING_BYTES_MAX: usize = 64 << 20;
-/// Bytes per write while installing a snapshot.
-const INSTALL_BATCH_BYTES: usize = 4 << 20;
 
 const META: &[u8] = b"meta";
 const SIDE: &[u8] = b"side";
@@ -446,62 +446,6 @@ impl StateStore {
         Ok(Snapshot::new(self.engine.open_checkpoint(dir)?))
     }
 
-    /// Replaces the state with an exported one, and empties the journal and the history. Returns the meta.
-    ///
-    /// The whole stream is read and verified before anything changes; a crash leaves either the old state or the new
-    /// one.
-    /// **Durability:** the new state is durable when this returns.
-    pub fn install(&self, from: impl Read) -> Result<Vec<u8>, Error> {
-        let mut side = self.settle(false)?;
-        let spare = other(*side);
-        self.clear(spare)?;
-        let done = self.fill(spare, from).and_then(|head| {
-            let mut batch = WriteBatch::new();
-            batch.put(Space::StateMeta, SIDE, [side_byte(spare)]);
-            batch.put(Space::StateMeta, META, head.meta.clone());
-            batch.put(Space::StateMeta, COMPACTED, head.journal_last.to_be_bytes());
-            batch.put(Space::StateMeta, LAST, head.journal_last.to_be_bytes());
-            batch.clear(Space::Fetched);
-            batch.clear(Space::Journal);
-            history::remove(&mut batch, u64::MAX);
-            self.installs.fetch_add(1, Ordering::AcqRel);
-            // Synced, which also makes all earlier batches of rows durable.
-            self.put(batch, true)?;
-            Ok(head)
-        });
-        match done {
-            Ok(head) => {
-                self.journal_last.store(head.journal_last, Ordering::Release);
-                let old = std::mem::replace(&mut *side, spare);
-                if let Err(error) = self.clear(old) {
-                    tracing::warn!(%error, "cannot clear the replaced state; retrying at the next start");
-                }
-                Ok(head.meta)
-            }
-            // If the failure came after the switch, the next start cleans up.
-            Err(error) if side_of(&*self.engine)? == spare => Err(error),
-            Err(error) => {
-                if let Err(error) = self.clear(spare) {
-                    tracing::warn!(%error, "cannot clean up a failed install; retrying at the next start");
-                }
-                Err(error)
-            }
-        }
-    }
-
-    fn fill(&self, spare: Space, from: impl Read) -> Result<Head, Error> {
-        let mut batch = WriteBatch::new();
-        let head = snapshot::read(from, &mut |key, value| {
-            batch.put(spare, key, value);
-            if batch.size_bytes() >= INSTALL_BATCH_BYTES {
-                self.put(std::mem::take(&mut batch), false)?;
-            }
-            Ok(())
-        })?;
-        self.put(batch, false)?;
-        Ok(head)
-    }
-
     fn put(&self, batch: WriteBatch<'_>, sync: bool) -> Result<(), Error> {
         self.writing.watch(|| self.engine.write(batch, sync))
     }
@@ -522,10 +466,6 @@ fn mark_key(seq: u64) -> Vec<u8> {
 
 fn other(side: Space) -> Space {
     if side == Space::StateA { Space::StateB } else { Space::StateA }
-}
-
-fn side_byte(side: Space) -> u8 {
-    if side == Space::StateA { b'a' } else { b'b' }
 }
 
 fn side_of(view: &dyn View) -> Result<Space, Error> {

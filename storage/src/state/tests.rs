@@ -135,6 +135,53 @@ fn an_exported_state_is_installed_unchanged() {
     assert_eq!(load(&target), load(&store));
 }
 
+/// Installs a snapshot at event 3 on a store whose rows after the first differ from the snapshot's.
+fn install_over_other_rows(target: &StateStore, before_install: impl FnOnce()) -> Result<Vec<u8>, Error> {
+    let other = |seq| JournalRow { seq, bytes: b"other".to_vec() };
+    let own = vec![event(1), other(2), other(3), other(4)];
+    let journal_marks = vec![(1, [1; 32]), (2, [9; 32]), (4, [9; 32])];
+    let batch = ApplyBatch { journal: own.clone(), journal_marks, history: own, ..ApplyBatch::default() };
+    target.write(batch, true).expect("writes");
+    let continued = Some(Continued { kept_upto: 1, rows: vec![event(2), event(3)] });
+    let bridge = Bridge { journal: continued.clone(), journal_marks: vec![(2, [2; 32])], history: continued };
+    before_install();
+    target.install_with(exported(&filled(&Disk::new())).as_slice(), &bridge)
+}
+
+fn check_bridged(store: &StateStore) {
+    let all = [event(1), event(2), event(3)];
+    assert_eq!(store.journal_bounds().expect("reads"), JournalBounds { compacted: 0, last: 3 });
+    assert_eq!(store.journal(1, usize::MAX).expect("reads"), all);
+    assert_eq!(store.history(0..=9).expect("reads"), all);
+    let marks = [1, 2, 4].map(|seq| store.journal_mark(seq).expect("reads"));
+    assert_eq!(marks, [Some(vec![1; 32]), Some(vec![2; 32]), None]);
+}
+
+#[test]
+fn an_install_with_a_bridge_keeps_the_older_events_and_records_through_any_crash() {
+    for nth in 1..10 {
+        let disk = Disk::new();
+        let installed = install_over_other_rows(&open(&disk), || disk.fail_write(nth, Fault::PowerLoss));
+        disk.cut_power(0);
+        let found = open(&disk);
+        assert_eq!(found.journal(1, 0).expect("reads"), [event(1)]);
+        assert_eq!(found.first_history().expect("reads"), Some(event(1)));
+        assert!(installed.is_ok() || nth < 9);
+        if installed.is_ok() {
+            check_bridged(&found);
+        }
+    }
+}
+
+#[cfg(feature = "rocksdb")]
+#[test]
+fn an_install_with_a_bridge_continues_the_files_of_the_journal() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let open = || StateStore::open(crate::engine::open_state(dir.path()).expect("opens")).expect("the state opens");
+    install_over_other_rows(&open(), || ()).expect("installs");
+    check_bridged(&open());
+}
+
 #[test]
 fn a_crash_during_an_install_leaves_the_old_state_or_the_new_one() {
     let source = filled(&Disk::new());

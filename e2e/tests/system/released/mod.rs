@@ -148,6 +148,25 @@ fn any_majority_of_a_crashed_cluster_has_all_acknowledged_changes() {
     }
 }
 
+#[test]
+fn events_and_history_outlast_the_loss_of_the_broker_that_converted() {
+    for fixture in [&VERSION_5, &CRASHED] {
+        let mut released = fixture.unpack();
+        (0..2).for_each(|number| released.spawn_broker(number));
+        let logs = |number, text| released.log_of(number).contains(text);
+        let converter = wait_for("a conversion", || (0..2).find(|number| logs(*number, "converted the data")));
+        let other = 1 - converter;
+        released.wait_ready(other);
+        released.kill_broker(converter);
+        released.start_broker(2);
+
+        released.env.push(("SELVEDGE_ENDPOINT".to_owned(), format!("https://{}", released.brokers[2].web)));
+        wait("the first event", || released.says("events --json").starts_with(r#"{"id":"1-1""#));
+        let before_renames = format!(" --at {}", read(&released, "before-renames"));
+        check_verdicts(&released, &before_renames, &[("eve@compat.test", "allowed")]);
+    }
+}
+
 /// Starts a cluster and its connector, and checks its data and who gets in.
 fn open(fixture: &Fixture) -> Deployment {
     let mut released = fixture.start();
