@@ -13,6 +13,7 @@ use crate::health::trouble::Noticed;
 use crate::lease::LongestLease;
 use crate::membership::members::Members;
 use crate::time::clock::{Clock, ClusterTime};
+use crate::writes::own_entries::OwnEntries;
 
 /// Recent entries whose hashes are kept, for comparison with other brokers' reports.
 const HASHES_MAX: usize = 4_096;
@@ -41,6 +42,7 @@ pub(crate) struct ToEnforce {
 
 pub(crate) struct Published {
     pub(crate) noticed: Noticed,
+    pub(crate) own_entries: OwnEntries,
     /// States that were loaded, and whose rows are not known to match their hash.
     pub(crate) unchecked_loads: watch::Sender<usize>,
     clock: Arc<dyn Clock>,
@@ -69,6 +71,7 @@ impl Published {
         let (to_enforce, queue) = mpsc::channel(ENFORCE_QUEUE_MAX);
         let published = Self {
             noticed: Noticed::default(),
+            own_entries: OwnEntries::default(),
             unchecked_loads: watch::Sender::new(0),
             clock,
             old_index: AtomicU64::new(u64::MAX),

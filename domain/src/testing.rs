@@ -75,13 +75,12 @@ impl Replica {
         let outcome = self.state.apply(self.now_ms, command, &mut decided);
         let serial = follower.meta.entry.map_or(1, |name| name.serial + 1);
         let name = entry::Name { term: 1, node: NODE, serial };
-        let entry = entry::encode(&follower, &mut self.state, decided.clone(), name);
+        let mut reduced = decided.clone();
+        let entry = entry::encode(&follower, &mut self.state, &mut reduced, name);
         let mut applied = Changes::default();
         assert_eq!(follower.apply_entry(&entry, &mut applied), Ok(entry::Effect::Applied));
         assert!(follower.is_same(&self.state) && follower.meta() == self.state.meta());
-        // The entry has only the last value of each row.
-        applied.rows.clone_from(&decided.rows);
-        assert_eq!(applied, decided);
+        assert_eq!(applied, reduced);
         self.changes.append(decided);
         outcome
     }

@@ -222,6 +222,11 @@ impl Applied {
                 return Err(must_stop(Fatal::Unconverted(conversion::OLDER_BROKER.to_owned()), fatal));
             }
         };
+        if let Some(own) = published.own_entries.take(&results, &self.state) {
+            self.state = own.after;
+            changes.append(own.changes);
+            return Ok(Effect::Applied);
+        }
         let before = planted::is("followers-skip-what-differs").then(|| self.state.clone());
         match (self.state.apply_entry(&results, changes), before) {
             (Ok(Effect::Applied), _) => Ok(Effect::Applied),

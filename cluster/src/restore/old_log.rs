@@ -170,7 +170,7 @@ mod tests {
             let (before, mut changes) = (leader.clone(), Changes::default());
             leader.apply(1_000, &Command::new(Actor::BOOTSTRAP, 1, None, body), &mut changes);
             let name = entry::Name { term: 1, node: 1, serial };
-            batches.push(Batch::of(1_000, entry::encode(&before, &mut leader, changes, name)));
+            batches.push(Batch::of(1_000, entry::encode(&before, &mut leader, &mut changes, name)));
         }
         let root = tempfile::tempdir().unwrap();
         let (source, _) = Source::survivors(&[2, 3].map(|node| directory(root.path(), node, batches.clone()))).unwrap();

@@ -6,6 +6,7 @@ use selvedge_domain::entry::{self, Name};
 use selvedge_domain::{Changes, Command, Outcome, State};
 use tokio::sync::oneshot;
 
+use super::own_entries::OwnEntry;
 use super::queue::{Answer, Pending};
 use super::rules::{Rules, Unfit, catching, entry_bytes_max};
 use crate::published::Published;
@@ -44,13 +45,13 @@ impl Head {
         self.serial += 1;
         let (commands, proposals): (Vec<_>, Vec<_>) =
             batch.into_iter().map(|pending| (*pending.command, pending.proposal)).unzip();
-        let (entry, outcomes) = match (self.attempt(rules, time_ms, &commands), &commands[..]) {
+        let (entry, changes, outcomes) = match (self.attempt(rules, time_ms, &commands), &commands[..]) {
             (Ok(decided), _) => decided,
             (Err(unfit), [command]) => {
                 self.take_back();
                 let mut changes = Changes::default();
                 let outcome = self.state.refuse(time_ms, command, unfit.refuse(&command.body, published), &mut changes);
-                (self.encode(changes), vec![outcome])
+                (self.encode(&mut changes), changes, vec![outcome])
             }
             (Err(_), _) => {
                 self.take_back();
@@ -58,6 +59,7 @@ impl Head {
                 return Decided::OneByOne(commands.into_iter().zip(proposals).map(rejoin).collect());
             }
         };
+        published.own_entries.add(OwnEntry::new(entry.clone(), &self.before, self.state.clone(), changes));
         Decided::Entry { entry, answers: proposals.into_iter().map(|proposal| proposal.answer).zip(outcomes).collect() }
     }
 
@@ -66,21 +68,21 @@ impl Head {
         rules: &dyn Rules,
         time_ms: u64,
         commands: &[Command],
-    ) -> Result<(Vec<u8>, Vec<Outcome>), Unfit> {
+    ) -> Result<(Vec<u8>, Changes, Vec<Outcome>), Unfit> {
         let decide = || {
             let mut changes = Changes::default();
             let outcomes = rules.decide(&mut self.state, time_ms, commands, &mut changes);
-            (entry_bytes_max(commands, &self.state, &changes), self.encode(changes), outcomes)
+            (entry_bytes_max(commands, &self.state, &changes), self.encode(&mut changes), changes, outcomes)
         };
-        let (bytes_max, entry, outcomes) = catching(decide).map_err(Unfit::Panicked)?;
+        let (bytes_max, entry, changes, outcomes) = catching(decide).map_err(Unfit::Panicked)?;
         if entry.len() > bytes_max {
             Err(Unfit::TooLarge { bytes: entry.len(), bytes_max })
         } else {
-            Ok((entry, outcomes))
+            Ok((entry, changes, outcomes))
         }
     }
 
-    fn encode(&mut self, changes: Changes) -> Vec<u8> {
+    fn encode(&mut self, changes: &mut Changes) -> Vec<u8> {
         let name = Name { term: self.leader.term, node: self.leader.node_id, serial: self.serial };
         entry::encode(&self.before, &mut self.state, changes, name)
     }

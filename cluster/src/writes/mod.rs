@@ -2,6 +2,7 @@
 
 mod head;
 pub(crate) mod leader;
+pub(crate) mod own_entries;
 pub(crate) mod propose;
 pub(crate) mod propose_stream;
 pub(crate) mod queue;

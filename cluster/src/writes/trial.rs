@@ -99,7 +99,7 @@ fn judge(rules: &dyn Rules, state: &State, now_ms: u64, command: &Command, clock
         Ok(_) if changes.bytes() < entry::BYTES_MAX / 2 => Verdict::Passed,
         Ok(_) => {
             let bytes_max = entry_bytes_max(commands, &after, &changes);
-            let bytes = entry::encode(state, &mut after, changes, entry::Name::default()).len();
+            let bytes = entry::encode(state, &mut after, &mut changes, entry::Name::default()).len();
             if bytes > bytes_max { Verdict::Unfit(Unfit::TooLarge { bytes, bytes_max }) } else { Verdict::Passed }
         }
     }

@@ -186,7 +186,7 @@ impl Bench {
         let mut follower = self.replica.state.clone();
         let before_ms = cpu_ms();
         let outcome = self.replica.state.apply(self.replica.now_ms, &command, &mut changes);
-        let entry = entry::encode(&follower, &mut self.replica.state, changes, entry::Name::default());
+        let entry = entry::encode(&follower, &mut self.replica.state, &mut changes, entry::Name::default());
         let decided_ms = cpu_ms();
         assert_eq!(follower.apply_entry(&entry, &mut Changes::default()), Ok(entry::Effect::Applied), "{name}");
         let follower_ms = cpu_ms() - decided_ms;

@@ -92,21 +92,25 @@ struct Stored {
     is_deflated: bool,
 }
 
-/// Names a state that was reached by deciding on `before`, and returns the entry that leads there.
-pub fn encode(before: &State, after: &mut State, changes: Changes, name: Name) -> Vec<u8> {
+/// Names a state that was reached by deciding on `before`, and returns the entry that leads there. Reduces `changes` to
+/// what applying the entry gives.
+pub fn encode(before: &State, after: &mut State, changes: &mut Changes, name: Name) -> Vec<u8> {
     after.meta.entry = Some(name);
-    let mut rows = last_changes(changes.rows);
-    let stored = |row: &RowChange| before.stored(Table::from_number(row.table)?, &row.key);
-    rows.retain(|row| stored(row) != row.value.as_ref());
+    let changed = last_changes(std::mem::take(&mut changes.rows)).into_iter().filter_map(|row| {
+        let previous = before.stored(Table::from_number(row.table)?, &row.key);
+        (previous != row.value.as_ref()).then_some((row, previous))
+    });
+    let previous: Vec<_>;
+    (changes.rows, previous) = changed.unzip();
 
     let mut writer = Writer::default();
-    writer.number(rows.len());
-    for row in &rows {
+    writer.number(changes.rows.len());
+    for (row, previous) in changes.rows.iter().zip(previous) {
         writer.number(row.table.into());
         writer.bytes(&row.key);
-        writer.add_source(stored(row).map_or(&[], |value| value));
+        writer.add_source(previous.map_or(&[], |value| value));
     }
-    for (source, row) in rows.iter().enumerate() {
+    for (source, row) in changes.rows.iter().enumerate() {
         writer.number(row.value.is_some().into());
         if let Some(value) = &row.value {
             writer.row(value, source);

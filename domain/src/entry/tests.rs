@@ -13,7 +13,7 @@ fn decide(state: &mut State, actor: Actor, body: Body) -> Vec<u8> {
     let outcome = state.apply(state.time_ms() + 1, &Command::new(actor, NODE, None, body), &mut changes);
     assert!(matches!(outcome, Outcome::Done { .. }), "{outcome:?}");
     let serial = before.meta.entry.map_or(0, |name| name.serial) + 1;
-    encode(&before, state, changes, Name { term: 1, node: NODE, serial })
+    encode(&before, state, &mut changes, Name { term: 1, node: NODE, serial })
 }
 
 fn follow(state: &mut State, entry: &[u8]) -> Result<Effect, Error> {
@@ -72,7 +72,7 @@ fn an_event_of_an_unknown_kind_is_kept_as_it_is() {
     let bytes =
         [Envelope { id: Some(id), last: true, ..Envelope::default() }.encode_to_vec(), vec![0x82, 0x7d, 0]].concat();
     leader.chain_event(id.seq, bytes.clone(), &mut changes);
-    let entry = encode(&before, &mut leader, changes, Name::default());
+    let entry = encode(&before, &mut leader, &mut changes, Name::default());
     let mut changes = Changes::default();
     assert_eq!(before.clone().apply_entry(&entry, &mut changes), Ok(Effect::Applied));
     assert_eq!((&changes.journal[0].bytes, &changes.events[0].event), (&bytes, &None));

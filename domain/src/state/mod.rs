@@ -63,7 +63,7 @@ impl Changes {
     }
 
     /// Adds later changes.
-    pub(crate) fn append(&mut self, later: Self) {
+    pub fn append(&mut self, later: Self) {
         self.rows.extend(later.rows);
         self.journal.extend(later.journal);
         self.journal_marks.extend(later.journal_marks);
