@@ -22,7 +22,7 @@ use crate::peers::links::{Links, Way};
 use crate::peers::listen::Claim;
 use crate::peers::transport::{Link, Steps, Stream, Transport};
 use crate::peers::tunnel;
-use crate::peers::watched::{PING_TIMEOUT, SILENCE_MAX, Side, TRANSFER_SILENCE_MAX, Watched};
+use crate::peers::watched::{PING_TIMEOUT, SILENCE_MAX, Side, TRANSFER_SILENCE_MAX, TRANSFER_SILENCE_MIN, Watched};
 use crate::published::Published;
 
 /// Connection timeout, handshake included.
@@ -94,12 +94,14 @@ impl Purpose {
     }
 
     /// The silence that a connection tolerates while the broker answers on others. A transfer that is aborted starts
-    /// again, so it gets more time after each stall.
-    fn patience(self, stalls: u32) -> Duration {
+    /// again, with twice the time.
+    fn patience(self, aborted_after: Option<Duration>) -> Duration {
         match self {
             // These can be many megabytes.
             Self::Snapshot | Self::BulkTunnel => TRANSFER_SILENCE_MAX,
-            _ if self.has_transfers() => (Duration::from_secs(4) * (1 << stalls.min(3))).min(TRANSFER_SILENCE_MAX),
+            _ if self.has_transfers() => {
+                aborted_after.map_or(TRANSFER_SILENCE_MIN, |last| (2 * last).min(TRANSFER_SILENCE_MAX))
+            }
             _ => SILENCE_MAX,
         }
     }
@@ -215,7 +217,7 @@ impl Dialer {
             }
         };
         let link = self.inner.links.to(node);
-        let patience = purpose.patience(link.stalls());
+        let patience = purpose.patience(link.aborted_after());
         Ok(Watched::new(stream, link, Side::Dialled { way, patience }))
     }
 

@@ -70,8 +70,8 @@ struct Observed {
     bits_per_second: u64,
     slow_message_at: Option<Instant>,
     round_trips: VecDeque<Duration>,
-    stalls: u32,
-    stalled_at: Option<Instant>,
+    /// When a transfer was last aborted although the broker answered on other connections, and after what silence.
+    aborted: Option<(Instant, Duration)>,
     /// Stalls since the connection for the log last answered.
     stalls_in_a_row: u32,
 }
@@ -114,14 +114,11 @@ impl PeerLink {
 
     /// Notes that the connection for the log has failed while others work, after a wait that began at this time.
     pub(crate) fn note_stall(&self, begun: Instant) {
-        let stalls = self.stalls() + 1;
         let mut observed = self.0.lock();
         // If heartbeats were interrupted too, the broker's machine may just have been off.
         if observed.answering_since.is_some_and(|at| at <= begun) {
             observed.packets_lost_at = Some(Instant::now());
         }
-        observed.stalls = stalls;
-        observed.stalled_at = Some(Instant::now());
         observed.stalls_in_a_row += 1;
     }
 
@@ -176,10 +173,13 @@ impl PeerLink {
         if round_trips.len() < ROUND_TRIPS { None } else { round_trips.iter().min().copied() }
     }
 
-    /// Number of recent stalls.
-    pub(crate) fn stalls(&self) -> u32 {
-        let observed = self.0.lock();
-        if is_recent(observed.stalled_at, STALLS_KEPT) { observed.stalls } else { 0 }
+    pub(crate) fn note_aborted(&self, patience: Duration) {
+        self.0.lock().aborted = Some((Instant::now(), patience));
+    }
+
+    /// The silence after which a transfer was recently aborted.
+    pub(crate) fn aborted_after(&self) -> Option<Duration> {
+        self.0.lock().aborted.filter(|(at, _)| at.elapsed() < STALLS_KEPT).map(|(_, patience)| patience)
     }
 
     pub(crate) fn lost_large_packets(&self, within: Duration) -> bool {
@@ -208,6 +208,7 @@ mod tests {
         link.note_stall(before);
         link.note_stall(before);
         assert!(!link.carries_log() && !link.lost_large_packets(STALLS_KEPT));
+        assert_eq!(link.aborted_after(), None, "failed attempts to connect earn a transfer no time");
         answer_after(1).await;
         link.note_stall(after);
         assert!(link.lost_large_packets(STALLS_KEPT));

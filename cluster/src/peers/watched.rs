@@ -20,7 +20,8 @@ use crate::peers::transport::Stream;
 
 /// A connection fails if nothing arrives for this long after something was sent.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(3);
-/// The most that a connection for transfers gets instead, while the same broker answers on other connections.
+/// What a connection for transfers gets instead, while the same broker answers on other connections: at first, and at most.
+pub(crate) const TRANSFER_SILENCE_MIN: Duration = Duration::from_secs(4);
 pub(crate) const TRANSFER_SILENCE_MAX: Duration = Duration::from_secs(30);
 /// HTTP/2 needs a timeout for its pings; silence ends a connection much sooner.
 pub(crate) const PING_TIMEOUT: Duration = Duration::from_secs(300);
@@ -101,7 +102,11 @@ impl Watched {
         loop {
             ready!(self.check.as_mut().poll(cx));
             let silence = self.sent_at.map(|at| at.elapsed()).unwrap_or_default();
-            if silence >= self.patience() {
+            let patience = self.patience();
+            if silence >= patience {
+                if matches!(self.side, Side::Dialled { .. }) && patience > SILENCE_MAX {
+                    self.link.note_aborted(patience);
+                }
                 return Poll::Ready(io::Error::new(io::ErrorKind::TimedOut, "the other broker does not respond"));
             }
             self.check.as_mut().reset(Instant::now() + SILENCE_MAX.saturating_sub(silence).max(CHECK_INTERVAL_MIN));
@@ -206,6 +211,7 @@ mod tests {
             link.note_received(1, is_answered_elsewhere.then_some(Way::Direct), Instant::now());
             if let Ok(read) = tokio::time::timeout(Duration::from_secs(1), watched.read_u8()).await {
                 assert_eq!(read.unwrap_err().kind(), io::ErrorKind::TimedOut);
+                assert_eq!(link.aborted_after(), is_answered_elsewhere.then_some(Duration::from_secs(8)));
                 return begun.elapsed().as_secs();
             }
         }
