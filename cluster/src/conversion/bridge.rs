@@ -7,6 +7,7 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use selvedge_domain::history::Head;
 use selvedge_domain::state::Meta;
@@ -20,6 +21,8 @@ use crate::journal::{self, history};
 
 /// Bytes of events, and of records, in a bridge. A broker that lacks more is so late that others have theirs.
 const BYTES_MAX: usize = 64 << 20;
+/// The same limit on a thin link. The sender gives up on a snapshot that takes too long to install.
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// Snapshots that are refused for want of a bridge. A late broker may learn only from the snapshot how to reach its sender.
 const FAILURES_MAX: u32 = 3;
 
@@ -33,11 +36,18 @@ pub(crate) async fn fetch(core: &Arc<Core>, sender: u64, snapshot: Meta) -> Resu
         let events = events(core, sender, snapshot.position.unwrap_or_default().seq, snapshot.journal_hash).await?;
         Ok(Bridge { history, ..events })
     };
-    fetched.await.or_else(|error| {
-        tracing::warn!(code = CODE, sender, %error, "cannot fetch the last events before the converted state");
-        let failures = core.conversion.failed_bridges.fetch_add(1, Ordering::Relaxed);
-        if failures < FAILURES_MAX { Err(error) } else { Ok(Bridge::default()) }
-    })
+    let bridge = match tokio::time::timeout(TIMEOUT, fetched).await {
+        Ok(Ok(bridge)) => bridge,
+        Ok(Err(error)) if core.conversion.failed_bridges.fetch_add(1, Ordering::Relaxed) < FAILURES_MAX => {
+            tracing::warn!(code = CODE, sender, %error, "cannot fetch the last events before the converted state");
+            return Err(error);
+        }
+        Ok(Err(_)) | Err(_) => Bridge::default(),
+    };
+    if bridge.journal.is_none() {
+        tracing::warn!(code = CODE, sender, "cannot continue this broker's events; fetching all of them again");
+    }
+    Ok(bridge)
 }
 
 async fn events(core: &Arc<Core>, sender: u64, mut seq: u64, mut hash: Vec<u8>) -> Result<Bridge, Error> {

@@ -173,8 +173,9 @@ impl Snapshots {
                 self.store.write(ApplyBatch::clone(batch), true).map_err(io::Error::other)?;
                 return self.build().map(drop);
             }
-            SnapshotData::File(file) => (file.clone(), Arc::default()),
-            SnapshotData::Received(file, bridge) => (file.clone(), bridge.clone()),
+            // A bridge starts from the rows before the first install, and two snapshots may arrive at once.
+            SnapshotData::Received(file, bridge) if self.store.installs() == 0 => (file.clone(), bridge.clone()),
+            SnapshotData::Received(file, _) | SnapshotData::File(file) => (file.clone(), Arc::default()),
             SnapshotData::Checkpoint(_) => {
                 let path = self.new_path();
                 let file = Arc::new(SnapshotFile::new(path.clone()));

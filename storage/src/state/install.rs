@@ -40,8 +40,8 @@ impl StateStore {
         self.install_with(from, &Bridge::default())
     }
 
-    /// [`StateStore::install`] that keeps what a bridge continues. After a crash, the old state may lack the events after
-    /// [`Continued::kept_upto`].
+    /// [`StateStore::install`] that keeps what a bridge continues. After a crash, the old state may end at
+    /// [`Continued::kept_upto`], with the bridge's events as its stored tail.
     pub fn install_with(&self, from: impl Read, bridge: &Bridge) -> Result<Vec<u8>, Error> {
         let mut side = self.settle(false)?;
         let spare = other(*side);
