@@ -1,6 +1,7 @@
 //! The *head*: the leader's state after every entry that it has submitted, committed or not.
 //!
-//! **Invariant:** nothing of the head is published or answered. It is dropped with the leadership, or after a void entry.
+//! **Invariant:** nothing of the head is published or answered before it is committed. It is dropped with
+//! the leadership, or after a void entry.
 
 use selvedge_domain::entry::{self, Name};
 use selvedge_domain::{Changes, Command, Outcome, State};

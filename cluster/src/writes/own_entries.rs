@@ -28,23 +28,29 @@ impl OwnEntry {
 }
 
 impl OwnEntries {
-    /// Keeps a result if there is room. Otherwise its entry is applied as on a follower.
+    /// Keeps the newest results. An entry whose result is gone is applied as on a follower.
     pub fn add(&self, entry: OwnEntry) {
         let mut entries = self.0.lock();
-        if entries.len() < ENTRIES_IN_FLIGHT_MAX {
-            entries.push_back(entry);
+        if entries.len() == ENTRIES_IN_FLIGHT_MAX {
+            entries.pop_front();
         }
+        entries.push_back(entry);
     }
 
-    /// Takes the result of applying a committed entry to a state, and drops those that never entered the log before it.
+    /// Takes the result of applying a committed entry to a state, and drops those that can no longer be committed.
     pub fn take(&self, bytes: &[u8], state: &State) -> Option<OwnEntry> {
-        let own = std::iter::from_fn(|| self.0.lock().pop_front()).find(|own| own.bytes == bytes)?;
+        let mut entries = self.0.lock();
+        let term = |state: &State| state.meta().entry.map(|name| name.term);
+        entries.retain(|own| term(&own.after) >= term(state));
+        let at = entries.iter().position(|own| own.bytes == bytes)?;
+        let own = entries.drain(..=at).next_back()?;
         (own.previous == state.meta().entry).then_some(own)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use selvedge_domain::entry;
     use selvedge_domain::testing::Replica;
 
     use super::*;
@@ -61,6 +67,11 @@ mod tests {
         assert_eq!(entries.take(&[2], &before).unwrap().after.meta(), replica.state.meta());
         assert!(entries.take(&[3], &replica.state).is_none(), "it is void there");
         add(4);
-        assert!(entries.take(&[9], &before).is_none() && entries.0.lock().is_empty(), "another leader wrote it");
+        assert!(entries.take(&[9], &before).is_none() && entries.take(&[4], &before).is_some());
+
+        add(5);
+        let mut later = before.clone();
+        entry::encode(&before, &mut later, &mut Changes::default(), Name { term: 2, ..Name::default() });
+        assert!(entries.take(&[9], &later).is_none() && entries.0.lock().is_empty(), "another broker leads");
     }
 }
