@@ -28,7 +28,8 @@ use crate::sandbox::Job;
 /// Time limit for everything to work before the first fault, and again after the last.
 const WORKING_LIMIT: Duration = Duration::from_secs(60);
 /// Time limit for audit records to arrive: a broker writes those of another after up to half a minute.
-const AUDIT_LIMIT: Duration = Duration::from_secs(60);
+/// A session that its client has given up ends only after its hold time.
+const AUDIT_LIMIT: Duration = Duration::from_secs(60 + selvedge_domain::limits::SEGMENT_HOLD_S_DEFAULT as u64);
 /// Time limit for the brokers to reach the same state.
 const STATE_LIMIT: Duration = Duration::from_secs(30);
 /// Time between one fault and the next.
