@@ -96,14 +96,10 @@ impl Purpose {
     /// The silence that a connection tolerates while the broker answers on others. A transfer that is aborted starts
     /// again, with twice the time.
     fn patience(self, aborted_after: Option<Duration>) -> Duration {
-        match self {
-            // These can be many megabytes.
-            Self::Snapshot | Self::BulkTunnel => TRANSFER_SILENCE_MAX,
-            _ if self.has_transfers() => {
-                aborted_after.map_or(TRANSFER_SILENCE_MIN, |last| (2 * last).min(TRANSFER_SILENCE_MAX))
-            }
-            _ => SILENCE_MAX,
+        if !self.has_transfers() {
+            return SILENCE_MAX;
         }
+        aborted_after.map_or(TRANSFER_SILENCE_MIN, |last| (2 * last).min(TRANSFER_SILENCE_MAX))
     }
 }
 

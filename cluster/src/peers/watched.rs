@@ -104,8 +104,7 @@ impl Watched {
             let silence = self.sent_at.map(|at| at.elapsed()).unwrap_or_default();
             let patience = self.patience();
             if silence >= patience {
-                // A connection that has the most from the start, as for a snapshot, says nothing about the others.
-                if (TRANSFER_SILENCE_MIN..TRANSFER_SILENCE_MAX).contains(&patience) {
+                if matches!(self.side, Side::Dialled { .. }) && patience > SILENCE_MAX {
                     self.link.note_aborted(patience);
                 }
                 return Poll::Ready(io::Error::new(io::ErrorKind::TimedOut, "the other broker does not respond"));
