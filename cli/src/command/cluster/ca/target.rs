@@ -1,6 +1,6 @@
 //! Where `ca` commands send their requests: to the admin API, or to the local socket of this machine's broker.
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 use reqwest::Method;
 use selvedge_api::ca::{CaExport, CaRequest, CaStatus};
 
@@ -40,7 +40,7 @@ impl Target {
             && std::env::var_os("SELVEDGE_BROKER_CONFIG").is_none()
         {
             // The context may be that of another cluster.
-            bail!("`--config` requires `--local`");
+            anyhow::bail!("`--config` requires `--local`");
         }
         let context = global.context()?;
         Ok(Ca::Api { client: Box::new(Client::new(&context, global.read)?), pin: context.pin })
