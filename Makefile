@@ -74,7 +74,7 @@ test-packages: dist ## Install the packages on machines with systemd, as the ins
 
 test-long: ## The three tiers with more seeds, rounds and kills, and an hour of churn; needs root
 	@scripts/bootstrap
-	SELVEDGE_LONG=1 SELVEDGE_ACCESS_S=1200 PROPTEST_RNG_SEED=$(shell date +%s) scripts/test fast
+	SELVEDGE_LONG=1 SELVEDGE_ACCESS_S=1200 SELVEDGE_NAMES_S=1200 PROPTEST_RNG_SEED=$(shell date +%s) scripts/test fast
 	@SELVEDGE_LONG=1 scripts/test system
 	@SELVEDGE_LONG=1 scripts/test interop
 	@scripts/bench bench-scale --thousands 1 --soak 60

@@ -191,6 +191,9 @@ pub enum Command {
     /// Let team leads manage their own applications
     #[command(subcommand)]
     Delegation(crate::command::people::delegation::Command),
+    /// Settle names that have had several holders
+    #[command(subcommand, alias = "names")]
+    Name(crate::command::people::name::Command),
     /// Set the name, logo and help contact that users see
     #[command(subcommand)]
     Organisation(crate::command::cluster::organisation::Command),

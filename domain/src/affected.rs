@@ -51,6 +51,7 @@ impl Affected {
                 None => {}
             }
         }
+        affected.add_heirs(state);
         affected
     }
 
@@ -86,6 +87,18 @@ impl Affected {
             || (!self.edits.is_empty() && self.edits.concern(state, applications))
     }
 
+    /// Whoever takes a name inherits restrictions, and passes them on to their own heirs.
+    fn add_heirs(&mut self, state: &State) {
+        let users = self.principals.iter().filter(|principal| matches!(principal, Principal::User(_)));
+        let heirs = state.heirs(users.map(|user| user.id()));
+        self.principals.extend(heirs.into_iter().map(Principal::User));
+        for group in self.renamed.iter().copied().filter(|group| !state.predecessors([*group]).is_empty()) {
+            let members =
+                Vec::from_iter(state.heirs([group]).into_iter().chain([group]).flat_map(|id| members(state, id)));
+            self.principals.extend(state.heirs(members.clone()).into_iter().chain(members).map(Principal::User));
+        }
+    }
+
     /// Policies can read the names of groups as an attribute.
     fn group(&mut self, state: &State, group: &Group, envelope: &Envelope) {
         if group.id == envelope.id {
@@ -113,6 +126,7 @@ impl Affected {
             | Event::PortalGroupPut(_)
             | Event::PhoneAccessPut(_)
             | Event::WebApplicationPut(_)
+            | Event::HolderPut(_)
             | Event::ClusterPut(_) => self.all = true,
             Event::UserPut(user) => self.user(user.id()),
             Event::MembersChanged(changed) => {

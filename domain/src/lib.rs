@@ -66,6 +66,7 @@ pub mod placement;
 pub mod policy;
 pub mod posture;
 pub mod prune;
+pub mod register;
 pub mod residency;
 pub mod rolled_back;
 pub mod rows;

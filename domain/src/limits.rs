@@ -175,6 +175,8 @@ pub const PASSWORD_ATTEMPTS: u32 = 5;
 pub const LOCK_OUT_MS: u64 = 15 * 60_000;
 /// The longest lock-out, in milliseconds.
 pub const LOCK_OUT_MS_MAX: u64 = 24 * 3_600_000;
+/// Pairs of holders that one command settles.
+pub const SETTLED_PAIRS_MAX: usize = 100_000;
 /// Users that one command invites.
 pub const INVITATIONS_MAX: usize = 10_000;
 /// Different groups that those users join.

@@ -41,6 +41,8 @@ pub(super) struct Entered {
     pub next: String,
     /// The columns whose meaning the administrator has chosen, as lines of `TITLE=MEANING`.
     pub columns: String,
+    /// `same` or `different`, to settle the names that earlier users had.
+    pub settle: String,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize)]
@@ -124,15 +126,21 @@ pub(super) async fn send(visitor: Visitor, request: Request) -> Result<Response,
     let changed = fields.iter().filter(|(name, value)| name.starts_with("column-") && !value.is_empty());
     let changed: String = changed.map(|(_, value)| format!("\n{value}")).collect();
     let mut take = |name: &str| fields.remove(name).unwrap_or_default();
+    let settle = take("settle");
+    let is_previewed = settle == take("previewed_settle");
     let step = match take("step").as_str() {
         "edit" => Step::Edit,
-        // Nobody is invited from columns that were not previewed.
-        "invite" if changed.is_empty() => Step::Invite,
+        // Nobody is invited with choices that were not previewed.
+        "invite" if changed.is_empty() && is_previewed => Step::Invite,
         _ => Step::Preview,
     };
     let columns = if step == Step::Edit { String::new() } else { take("columns") + &changed };
     let (list, groups, resend, next) = (take("list"), take("groups"), take("resend"), take("next"));
-    Ok(page(&visitor, Entered { list, groups, resend, no_mail: take("no_mail") == "true", step, next, columns }).await)
+    Ok(page(
+        &visitor,
+        Entered { list, groups, resend, no_mail: take("no_mail") == "true", step, next, columns, settle },
+    )
+    .await)
 }
 
 pub(super) async fn progress(visitor: Visitor) -> Result<Json<ImportProgress>, StatusCode> {
@@ -188,7 +196,8 @@ async fn ask(visitor: &Visitor, entered: &Entered) -> Result<Invitations, Refuse
         // The latest choice for a column counts.
         let mut titles = BTreeSet::new();
         columns.retain(|column| titles.insert(column.title.clone()));
-        let import = UserImport { list: entered.list.clone(), groups, columns, life_s: None, no_mail, dry_run };
+        let settle = serde_json::from_value(entered.settle.clone().into()).ok();
+        let import = UserImport { list: entered.list.clone(), groups, columns, settle, life_s: None, no_mail, dry_run };
         visitor.ask.change("POST", "/api/v1/users/import", &import).await
     } else {
         let all = entered.resend == ALL;

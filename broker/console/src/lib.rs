@@ -47,6 +47,7 @@ mod made;
 mod map;
 mod map_labels;
 mod meaning;
+mod names;
 mod navigation;
 mod objects;
 mod outages;
@@ -128,6 +129,7 @@ fn routes() -> Vec<Route> {
                 .layer(DefaultBodyLimit::max(selvedge_broker_web::ADMIN_BODY_BYTES_MAX)),
         ),
         route("/console/people/invite/progress", get(invitations::progress)),
+        route(names::PATH, get(names::page).post(names::settle)),
         route("/console/people/user", get(people::user)),
         route("/console/people/workload", get(people::workload)),
         route(phones::PATH, get(phones::page)),

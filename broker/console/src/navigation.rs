@@ -58,6 +58,7 @@ const GROUPS: &[(&str, &[Section])] = &[
                 Shown::If(|state| state.count(Table::Device) + state.count(Table::Posture) > 0),
             ),
             ("/console/directories", "Directories", Shown::If(has_provider)),
+            (crate::names::PATH, "Reused names", Shown::Folded),
         ],
     ),
     (

@@ -15,7 +15,7 @@ use selvedge_api::audit::FoundList;
 use selvedge_api::config::RevisionList;
 use selvedge_api::end_dates::EndDateList;
 use selvedge_api::enrolment::KeyList;
-use selvedge_api::health::{About, Health};
+use selvedge_api::health::{About, FindingKind, Health};
 use selvedge_api::receivers::ReceiverList;
 use selvedge_api::requests::{RequestList, RequestView};
 use selvedge_api::sessions::SessionList;
@@ -255,7 +255,10 @@ fn findings(health: &Answers<Health>) -> Vec<Need> {
         let need = Need {
             title: sentence(&finding.message),
             detail: sentence(&finding.next),
-            link: place_of(finding.kind.known().map_or(About::Cluster, |kind| kind.about())),
+            link: match finding.kind.known() {
+                Some(FindingKind::NameUnsettled) => crate::names::PATH.to_owned(),
+                kind => place_of(kind.map_or(About::Cluster, |kind| kind.about())),
+            },
             action: "View",
         };
         findings.entry(finding.key()).or_insert(need);

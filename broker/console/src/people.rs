@@ -42,6 +42,8 @@ struct Person {
     is_editable: bool,
     account_link: Option<AccountLink>,
     is_pending: bool,
+    /// How the user came by an unsettled name, and the address at which to settle it.
+    inheritance: Option<(String, String)>,
     groups: Vec<String>,
     /// Each administrator role, with the group that gives it.
     roles: Vec<String>,
@@ -241,6 +243,7 @@ pub(super) async fn user(
         is_editable,
         account_link,
         is_pending: user.pending,
+        inheritance: inheritance(&applied, &user.id),
         roles: user.group_roles.iter().map(|(group, role)| format!("{role} through {group}")).collect(),
         groups: user
             .groups
@@ -310,6 +313,7 @@ pub(super) async fn workload(
         is_editable: false,
         account_link: None,
         is_pending: false,
+        inheritance: inheritance(&context.cluster.state(), &id),
         groups: Vec::new(),
         roles: Vec::new(),
         end_dates: Vec::new(),
@@ -333,6 +337,12 @@ pub(super) async fn workload(
         charts,
     };
     show(StatusCode::OK, &page)
+}
+
+fn inheritance(state: &selvedge_domain::State, id: &str) -> Option<(String, String)> {
+    let reuse = state.reuse(id.parse().ok()?)?;
+    let how = crate::frame::plain(&state.succession(reuse.id, *reuse.earlier.last()?));
+    Some((how, crate::names::page_of(&state.exact_name(reuse.kind, reuse.id), reuse.kind.noun())))
 }
 
 fn login_row(login: MadeView, now_ms: u64) -> (String, String) {

@@ -36,12 +36,15 @@ impl RelatedPolicies {
         }))
     }
 
-    /// Those that name a group, or deny it as a namesake.
+    /// Those that name a group, or restrict it as a namesake or heir.
     pub async fn of_group(ask: &Ask, id: &str) -> Result<Self, Refused> {
         let id = id.parse::<Id>().ok();
         let objects = of_kind(ask, Kind::Policy).await?;
+        let predecessors = ask.context.cluster.state().predecessors(id);
         Ok(Self::among(ask, objects, |row| {
-            row.references.iter().flat_map(|it| it.id.iter().chain(&it.namesakes)).any(|named| Some(*named) == id)
+            row.references
+                .iter()
+                .any(|it| it.holders().any(|named| Some(named) == id || (it.denies && predecessors.contains(&named))))
         }))
     }
 

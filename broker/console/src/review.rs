@@ -331,7 +331,11 @@ impl Draft {
     /// Where to send it.
     fn path(&self) -> String {
         let restores = [("restores", self.restores.as_str())];
-        if self.restores.is_empty() { "/api/v1/apply".to_owned() } else { link("/api/v1/apply", &restores) }
+        match (self.restores.is_empty(), self.form.is_empty()) {
+            (false, _) => link("/api/v1/apply", &restores),
+            (true, false) => link("/api/v1/apply", &[("current_names", "true")]),
+            (true, true) => "/api/v1/apply".to_owned(),
+        }
     }
 
     pub fn objects(&self) -> Result<Vec<Object>, String> {

@@ -19,6 +19,8 @@ pub(super) struct ShownOnce {
     pub next: String,
     /// What else the change did.
     pub notes: Vec<String>,
+    /// The page on which a new user's name is settled, if it had an earlier holder.
+    pub settle_at: Option<String>,
 }
 
 /// The part of a live page that tells whether the secret has been used.
@@ -29,7 +31,15 @@ pub(super) struct Awaited {
 
 impl ShownOnce {
     pub fn new(frame: Frame, texts: Vec<(&'static str, String)>) -> Self {
-        Self { next: frame.section.to_owned(), frame, texts, instructions: None, awaited: None, notes: Vec::new() }
+        Self {
+            next: frame.section.to_owned(),
+            frame,
+            texts,
+            instructions: None,
+            awaited: None,
+            notes: Vec::new(),
+            settle_at: None,
+        }
     }
 
     /// `next` is where to continue; the page's section if it is empty.

@@ -36,7 +36,7 @@ pub fn known(name: &str, is_known: impl Fn(&str) -> bool) -> String {
 
 /// The name for a new user or group: in the form used by a policy that waits for it, otherwise composed.
 pub fn awaited(state: &State, kind: &str, name: &str) -> String {
-    known(name, |form| !state.sharing::<Policy>(&Shared::awaited(kind, form)).is_empty())
+    known(name, |form| !state.sharing::<Policy>(&Shared::written(kind, form)).is_empty())
 }
 
 /// The new name of an object currently called `own`: composed, unless that merely recomposes `own` into a name that is

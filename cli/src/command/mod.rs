@@ -126,6 +126,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Token(command) => keys::token(command, &global).await,
         Command::Directory(command) => directory::run(command, &global).await,
         Command::Key(command) => keys::key(command, &global).await,
+        Command::Name(command) => people::name::run(command, &global).await,
         Command::Delegation(command) => delegation::run(command, &global).await,
         Command::Organisation(command) => organisation::run(command, &global).await,
         Command::JoinRule(command) => join_rule::run(command, &global).await,

@@ -14,7 +14,7 @@ use crate::command::runbook;
 const GROUPS: [(&str, &str); 7] = [
     ("GET STARTED", "setup join leave login logout status whoami"),
     ("APPLICATIONS AND ACCESS", "app policy delegation explain request session client run"),
-    ("USERS AND DEVICES", "user group device phone directory code token organisation"),
+    ("USERS AND DEVICES", "user group name device phone directory code token organisation"),
     ("MONITORING AND AUDIT", "health channel audit receiver events path discover flows"),
     (
         "INFRASTRUCTURE",

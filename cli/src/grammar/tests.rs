@@ -50,6 +50,8 @@ fn whatever_can_be_listed_can_be_shown_created_and_deleted() {
         // Retention deletes them, and `verify` shows one.
         ("backup", "show delete"),
         ("session", "create"),
+        // Users, groups and workloads bring them.
+        ("name", "create delete"),
         // Their settings need a file.
         ("receiver", "create"),
         ("join-rule", "create"),

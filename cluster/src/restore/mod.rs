@@ -8,6 +8,7 @@
 
 mod beyond;
 mod old_log;
+mod old_piece;
 pub mod piece;
 mod replay;
 

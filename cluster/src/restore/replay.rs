@@ -9,7 +9,7 @@ use selvedge_domain::command::Subject;
 use selvedge_domain::evidence::Evidence;
 use selvedge_domain::rows::EnrolKind;
 use selvedge_domain::state::Table;
-use selvedge_domain::{Actor, Body, Changes, Command, Id, Outcome, RowChange, State};
+use selvedge_domain::{Actor, Body, Changes, Command, Id, State};
 
 use super::Source;
 use crate::conversion::tail;
@@ -17,6 +17,7 @@ use crate::error::Fatal;
 use crate::raft::convert;
 use crate::raft::machine;
 use crate::raft::types::{Content, StoredMembership};
+use crate::restore::old_piece::OldPiece;
 use crate::restore::piece::Piece;
 use crate::writes::rules::catching;
 
@@ -152,7 +153,7 @@ impl Source {
         let mut last = self.last.index;
         let mut is_wanted = true;
         let mut passed = Vec::new();
-        let mut has_refusal = false;
+        let mut old = OldPiece::new(piece);
         let finalised_at = if self.migration_events > 0 { last_finalising(piece) } else { None };
         for entry in &piece.entries {
             let entry = convert::entry_back(entry.clone())?;
@@ -176,9 +177,10 @@ impl Source {
                 Some((time_ms, commands)) => {
                     let commands = tail::commands(commands).map_err(|_| Unfit::Differs)?;
                     if !finalises(&commands) {
-                        let decide = || state.apply_all(time_ms, &commands, &mut changes);
-                        let outcomes = catching(decide).map_err(|_| Unfit::Differs)?;
-                        has_refusal |= outcomes.iter().any(|outcome| matches!(outcome, Outcome::Refused(_)));
+                        for command in &commands {
+                            catching(|| old.decide(&mut state, time_ms, command, &mut changes))
+                                .map_err(|_| Unfit::Differs)?;
+                        }
                     } else if finalised_at == Some(last) {
                         // The migration has done its work, but its events took numbers, which later IDs continue.
                         let position = state.position();
@@ -193,10 +195,13 @@ impl Source {
         }
         // A state that was migrated, or decided by other rules, has another hash.
         let is_converted = state.meta().entry.is_none();
-        if is_converted && !has_rows_of(&state, piece, has_refusal) {
+        if is_converted && !old.finish(&mut state, &mut changes) {
             return Err(Unfit::Differs);
         } else if !is_converted && state.state_hash() != piece.state_hash[..] {
             return Err(Unfit::Forked);
+        }
+        if is_wanted {
+            reached = (state, reached.1, changes.history.len());
         }
         self.migration_events = 0;
         hashes.extend(passed);
@@ -220,18 +225,4 @@ fn last_finalising(piece: &Piece) -> Option<u64> {
         let (_, content) = machine::read_entry(&mut StoredMembership::default(), entry).ok()??;
         finalises(&tail::commands(content).ok()?).then_some(index)
     })
-}
-
-/// Returns true if a replay by today's rules has led to the objects that a piece of 0.5.0 ends with. Other rules may write
-/// other bytes. But a refused command may have been a revocation, so then only the same bytes show that it was refused before.
-fn has_rows_of(state: &State, piece: &Piece, has_refusal: bool) -> bool {
-    let mut expected = state.clone();
-    expected.overwrite(&piece.rows(), piece.position);
-    let expected = expected.migrated_like(state);
-    let exists_alike = |row: &RowChange| {
-        Table::from_number(row.table)
-            .is_some_and(|table| state.stored(table, &row.key).is_some() == row.value.is_some())
-    };
-    state.position() == piece.position
-        && if has_refusal { expected.state_hash() == state.state_hash() } else { piece.rows().iter().all(exists_alike) }
 }

@@ -92,6 +92,7 @@ fn is_measured(body: &Body) -> bool {
         | ConfirmLogins(_)
         | SignOutUser(_)
         | AskLoginCode(_)
+        | SettleNames(_)
         | RevokeMade(_)
         | AdoptMade(_)
         | RevokeToken(_)

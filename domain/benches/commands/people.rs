@@ -46,6 +46,24 @@ pub fn lists(bench: &mut Bench) {
     let Body::Apply(back) = configuration(&waiting) else { unreachable!() };
     bench.measure("Apply: roll back to that list", owner.clone(), Body::Apply(Apply { restores, ..back }));
 
+    let before = bench.replica.state.clone();
+    bench.configure([list("all", &all)]);
+    for (name, id) in all.iter().zip(&users) {
+        let again = Body::CreateUser(user(name));
+        bench.prepare(bench.replica.directory(), Body::DeleteUser(DeleteUser { id: *id, version: None }));
+        bench.prepare(bench.replica.directory(), again);
+    }
+    let pair = |(name, earlier): (&String, &Id)| HolderPair {
+        earlier: *earlier,
+        later: bench.replica.state.user_named(name).expect("created above").id(),
+    };
+    let pairs = Vec::from_iter(all.iter().zip(&users).map(pair));
+    let same = SettleNames { same: pairs.clone(), ..SettleNames::default() };
+    bench.measure("SettleNames: its n members are the same", owner.clone(), Body::SettleNames(same));
+    let different = SettleNames { different: pairs, ..SettleNames::default() };
+    bench.measure("SettleNames: they are different", owner.clone(), Body::SettleNames(different));
+    bench.replica.state = before;
+
     let teams = names("team", n / 10);
     let lists = configuration(teams.iter().map(|name| list(name, &all[..20])));
     bench.keep("Apply: create n/10 lists of 20 users", owner.clone(), lists);

@@ -36,6 +36,7 @@ fn listing(table: Table) -> Option<(&'static str, &'static [&'static str])> {
         T::Directory => ("directory", &["login"]),
         T::Group => ("group", &["display_name", "external_id", "users", "expires"]),
         T::User => ("user", &["user_name", "attributes", "expires_ms", "membership_ends"]),
+        T::Holder => ("name holder", &["same_as"]),
         T::Connector => ("connector", &["group"]),
         T::Organisation => ("Organisation", &["approve_devices", "password_recovery", "login_life_s"]),
         // Their restrictions are replayed. Rotations and new memberships are listed separately.
@@ -131,7 +132,8 @@ pub fn of_change(state: &State, change: Change) -> Option<String> {
     }
     let (table, _, wanted) = kinds().find(|(_, known, _)| *known == kind)?;
     let is_new = id.parse::<Id>().is_ok_and(|id| state.stored(table, &id.key()).is_none());
-    if matches!(table, Table::User | Table::Connector | Table::AccessRequest) && (is_new || is_deleted) {
+    if matches!(table, Table::User | Table::Connector | Table::AccessRequest | Table::Holder) && (is_new || is_deleted)
+    {
         return None;
     }
     if is_deleted {

@@ -275,6 +275,7 @@ listed! {
     Ca CaPut "certificate authority",
     UpdatePlan UpdatePlanPut "update plan",
     PhoneAccess PhoneAccessPut "phone access",
+    Holder HolderPut "name holder",
 }
 
 struct States<'a> {
@@ -308,6 +309,7 @@ impl States<'_> {
         let name = name.or_else(|| Some(self.find(|state| state.by_id::<rows::User>(user?))?.user_name));
         let name = match event {
             Event::PhoneAccessPut(row) => self.find(|state| Home::PortalGroup.name(state, row.group)),
+            Event::HolderPut(row) => self.find(|state| state.last_identity(row.kind(), row.id())).map(|it| it.name),
             _ => name,
         };
         let id = ["id", "node", "object", "device"].into_iter().find_map(text).unwrap_or_default();
@@ -360,6 +362,7 @@ impl States<'_> {
         match event {
             Event::UserPut(row) => row.id,
             Event::AccountPut(row) => row.id,
+            Event::HolderPut(row) if row.kind() == rows::HolderKind::User => row.id,
             Event::DevicePut(row) => row.user,
             Event::LoginPut(row) => row.user,
             Event::AccessRequestPut(row) => row.user,

@@ -18,6 +18,9 @@ pub struct AddUser {
     /// The user's invitation.
     #[prost(message, required, tag = "4")]
     pub invite: Invite,
+    /// What the user is to the earlier holders of the name.
+    #[prost(enumeration = "super::Settlement", tag = "5")]
+    pub settlement: i32,
     /// End date; 0 for none.
     #[prost(uint64, tag = "40")]
     pub expires_ms: u64,

@@ -318,6 +318,9 @@ pub enum Body {
     /// Deletes such a key.
     #[prost(message, tag = "207")]
     DropServerKey(crate::Id),
+    /// Says that holders of a name are the same or different, or frees a name.
+    #[prost(message, tag = "208")]
+    SettleNames(SettleNames),
     /// Renames an administrator token.
     #[cfg(feature = "next")]
     #[prost(message, tag = "1000")]

@@ -24,6 +24,9 @@ pub struct Apply {
     /// Marks the objects as managed there; empty text removes their marks.
     #[prost(string, optional, tag = "6")]
     pub managed_by: Option<String>,
+    /// It comes from a form or command: a name that an object gains means whoever is called that now.
+    #[prost(bool, tag = "7")]
+    pub picks_living: bool,
     /// Objects to rename, disable or enable.
     #[prost(message, repeated, tag = "20")]
     pub edits: Vec<spec::Edit>,

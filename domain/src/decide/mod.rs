@@ -8,11 +8,12 @@ pub(crate) mod cluster;
 pub(crate) mod machines;
 pub(crate) mod people;
 pub(crate) mod policy;
+pub(crate) mod register;
 #[cfg(test)]
 pub(crate) mod tests;
 
 use std::cell::OnceCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use prost::Message as _;
@@ -42,6 +43,7 @@ use people::{
 };
 pub use policy::publish::Publication;
 use policy::{address, apply, approval, portal, publish};
+pub use register::restore::Holding;
 
 /// The newest cluster version that this build supports.
 pub const VERSION: u32 = if cfg!(feature = "next") { 7 } else { 6 };
@@ -65,6 +67,10 @@ pub(crate) struct Draft<'a> {
     departed_maker: Option<rows::Maker>,
     /// Set while a lead changes the configuration.
     scope: Option<crate::scope::Scope>,
+    /// See [`crate::command::Apply::picks_living`].
+    picks_living: bool,
+    /// The places among this command's row changes of those that belong to no revision.
+    unrevised: BTreeSet<usize>,
 }
 
 /// What to restore if the command is rejected.
@@ -104,6 +110,8 @@ impl<'a> Draft<'a> {
             limits,
             departed_maker: None,
             scope: None,
+            picks_living: false,
+            unrevised: BTreeSet::new(),
         }
     }
 
@@ -166,7 +174,7 @@ impl<'a> Draft<'a> {
             && group.is_local
             && group.is_kept
         {
-            (group.users, group.former_users) = (Vec::new(), Vec::new());
+            group.users = Vec::new();
             before = before.map(|row| crate::state::without_lists(&row));
         }
         self.state.meta.position = Some(id);
@@ -199,7 +207,8 @@ impl<'a> Draft<'a> {
     /// Rows that the command has changed since the last revision of the configuration, with their previous values.
     fn since_revision(&self) -> impl Iterator<Item = (&RowChange, &Option<Arc<[u8]>>)> {
         let (first, covered) = (self.begun.rows, self.begun.revised);
-        self.changes.rows[first..].iter().zip(&self.changes.before).skip(covered)
+        let changes = self.changes.rows[first..].iter().zip(&self.changes.before).enumerate().skip(covered);
+        changes.filter(|(at, _)| !self.unrevised.contains(at)).map(|(_, change)| change)
     }
 
     fn mark_revision(&mut self) {
@@ -208,6 +217,12 @@ impl<'a> Draft<'a> {
 
     /// Writes a row that is not recorded in the journal (outcomes, cursors).
     pub fn put_quiet<R: Row>(&mut self, row: &R) {
+        self.put(row);
+    }
+
+    /// Writes an object without an event or a revision, for a change that `get` does not show.
+    pub fn put_unrevised<R: Row>(&mut self, row: &R) {
+        self.unrevised.insert(self.changes.before.len());
         self.put(row);
     }
 
@@ -328,6 +343,7 @@ impl<'a> Draft<'a> {
             }
             Event::WebCertificatePut(row) => self.put(row),
             Event::ServerKeyPut(row) => self.put(row),
+            Event::HolderPut(row) => self.put(row),
             Event::PortalTokenPut(row) => self.put(row),
             Event::JoinRulePut(row) => self.put(row),
             Event::ChannelPut(row) => {
@@ -644,6 +660,7 @@ fn dispatch(draft: &mut Draft, body: &Body) -> Result<(), Rejected> {
         Body::AddServerKey(add) => cluster::server_key::add(draft, add),
         Body::SwitchServerKey(id) => cluster::server_key::switch(draft, *id),
         Body::DropServerKey(id) => cluster::server_key::drop_key(draft, *id),
+        Body::SettleNames(settle) => register::settle::settle(draft, settle),
         Body::UseAccount(used) => account::record_use(draft, used),
         Body::RecordMail(mail) => invitation_mail::record(draft, mail),
         Body::ChangeCa(change) => ca::change(draft, change),

@@ -38,8 +38,8 @@ fn of_policy(before: &State, after: &State, policy: &Policy) -> Option<String> {
     if let Some(old) = before.by_id::<Policy>(policy.id()).filter(|old| old.expires_ms != 0 && policy.expires_ms == 0) {
         return Some(format!("policy `{name}` loses its end date, {}", text(old.expires_ms)));
     }
-    let denied = policy.references.iter().filter(|it| it.denies).flat_map(|it| it.id.iter().chain(&it.namesakes));
-    let mut groups = denied.filter_map(|id| after.by_id::<Group>(*id));
+    let denied = policy.references.iter().filter(|it| it.denies).flat_map(|it| after.restricted(it));
+    let mut groups = denied.filter_map(|id| after.by_id::<Group>(id));
     groups.find_map(|group| lifted(name, &group, &after.member_end_dates(&group)))
 }
 

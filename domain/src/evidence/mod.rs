@@ -4,6 +4,7 @@
 //! [`crate::audit::lost`] decides that for every table.
 
 mod lines;
+mod names;
 mod people;
 pub mod saved;
 mod state;

@@ -9,13 +9,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Deserialize as _;
 use serde_json::Value;
 
+use super::names::LaterNames;
 use crate::audit::{Change, json, lost};
 use crate::command::Disabled;
 use crate::decide::Beyond;
 use crate::decide::people::end_date::may_grant;
 use crate::end_date::Saved;
 use crate::policy::is_there;
-use crate::rows::{Account, Bar, User};
+use crate::rows::{Account, Bar, HolderKind, User};
 use crate::state::{IndexKey, Table};
 use crate::{Event, Id, State};
 
@@ -23,6 +24,7 @@ use crate::{Event, Id, State};
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct LaterPeople {
     users: BTreeMap<Id, LaterUser>,
+    pub names: LaterNames,
     /// The numbers by which events name members.
     numbers: BTreeMap<u32, Id>,
     /// By group and user: at each position, whether the user was a member.
@@ -51,6 +53,7 @@ impl LaterPeople {
     /// Reads a complete later state.
     pub fn read_state(&mut self, saved: &State, later: &State) {
         let at = later.position();
+        self.names.read_state(saved, later);
         for user in later.rows::<User>().filter(|user| saved.by_id(user.id()).as_ref() != Some(user)) {
             for group in later.group_ids_of(&user) {
                 self.membership(at, group, user.id(), true);
@@ -74,9 +77,10 @@ impl LaterPeople {
         for list in later.listed_groups() {
             let deleted = Vec::from_iter(list.users.iter().filter(|listed| !is_there(later, listed)));
             if !deleted.is_empty() && saved.denying(list.id()).is_some() {
-                for (user, name) in deleted.into_iter().filter_map(|listed| Some((listed.id?, listed.awaited()))) {
+                let last_name = |id: Id| Some((id, later.last_identity(HolderKind::User, id)?.name));
+                for (user, name) in deleted.into_iter().filter_map(|listed| last_name(listed.id?)) {
                     self.membership(at, list.id(), user, true);
-                    self.user(at, user).names.insert(name.to_owned());
+                    self.user(at, user).names.insert(name);
                 }
             }
         }
@@ -115,6 +119,8 @@ impl LaterPeople {
         if let (Some(group), Some(user)) = (group(&change.new).or_else(|| group(&change.old)), member) {
             self.membership(at, group, user, change.new.contains_key("group_id"));
             self.user(at, user).names.extend((!change.name.is_empty()).then(|| change.name.clone()));
+        } else if let ("group", Ok(id)) = (change.kind.as_str(), change.id.parse()) {
+            self.names.read_group(id, &change.new.clone().into());
         } else if let ("user", Ok(id)) = (change.kind.as_str(), change.id.parse()) {
             let mut fields = if change.change == "deleted" { change.old.clone() } else { change.new.clone() };
             fields.remove("generation");
@@ -151,12 +157,21 @@ impl LaterPeople {
 
     /// Adds what a restore must replay or list about users and groups.
     pub fn compare(&self, saved: &State, beyond: &mut Beyond) {
+        let mut names = self.names.clone();
         for (&id, later) in &self.users {
+            names.add(
+                HolderKind::User,
+                id,
+                later.directory,
+                later.names.iter().cloned(),
+                later.external_ids.iter().cloned(),
+            );
             match saved.by_id::<User>(id) {
                 Some(old) => later.compare(saved, &old, beyond),
                 None => later.keep_out(saved, id, beyond),
             }
         }
+        beyond.holdings = names.into_holdings(saved);
         let mut left = BTreeMap::<Id, Vec<Id>>::new();
         // For each group: whether it is denied, and whether it may also give access.
         let mut effects = BTreeMap::new();

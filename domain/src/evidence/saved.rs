@@ -51,6 +51,7 @@ impl SavedEvent {
         let id = |field: &str| Id::deserialize(&self.row[field]).ok();
         match (self.event.as_str(), self.row["table"].as_str(), id("id"), id("group")) {
             ("user.put", _, Some(user), _) => people.user_fields(self.id, user, &self.row),
+            ("group.put", _, Some(group), _) => people.names.read_group(group, &self.row),
             ("deleted", Some("user"), Some(user), _) => people.user_removed(self.id, user),
             ("deleted", Some("group"), Some(group), _) => {
                 let members = state.group_without_users(group).map(|row| state.members_of(&row)).unwrap_or_default();

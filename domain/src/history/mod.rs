@@ -48,6 +48,7 @@ impl Table {
             | Self::Delegation
             | Self::Directory
             | Self::Group
+            | Self::Holder
             | Self::Members
             | Self::Policy
             | Self::Posture

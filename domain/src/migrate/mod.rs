@@ -4,14 +4,15 @@
 //! depend on where in the journal the migration's events are.
 //! **Invariant:** a migration is never refused.
 
+mod alignment;
 mod layout_1;
 pub(crate) mod revisions;
 mod tail;
 #[cfg(test)]
 mod tests;
-mod version_2;
 mod version_4;
 mod version_5;
+mod version_6;
 
 pub use tail::{Mismatch, Tail};
 
@@ -50,8 +51,9 @@ pub(crate) fn raise(draft: &mut Draft, cluster: Cluster, version: u32) {
     let before = cluster.version;
     let version_1_until = if before < 2 { Some(draft.state.position()) } else { cluster.version_1_until };
     draft.emit(Event::ClusterPut(Cluster { version, version_1_until, ..cluster }));
-    if before < 2 {
-        version_2::mend_references(draft);
+    if before < 6 {
+        // First, because the other steps would drop the fields that it reads.
+        version_6::read_names(draft);
     }
     if before < 4 {
         version_4::migrate(draft);
@@ -60,5 +62,8 @@ pub(crate) fn raise(draft: &mut Draft, cluster: Cluster, version: u32) {
         version_5::list_members(draft);
         // Verdicts have changed, and readers of earlier revisions need to know who wrote them.
         revision::record(draft, &format!("rules version {version}"), before);
+    }
+    if before < 6 {
+        version_6::widen(draft);
     }
 }

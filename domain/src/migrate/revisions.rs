@@ -2,11 +2,9 @@
 //!
 //! **Invariant:** a rollback never changes the members of an existing group that the revision did not list.
 
-use super::version_4;
-use crate::decide::Draft;
+use crate::State;
 use crate::rows::{Group, Replaced, Revision};
 use crate::state::{Table, decoded};
-use crate::{Actor, Changes, State};
 
 impl State {
     /// Returns false if a revision precedes the migration that gave the local directory's groups a history.
@@ -47,12 +45,7 @@ pub(crate) fn migrate(earlier: &mut State, version: u32) {
     if !has_all_lists(version) {
         // A list here is from the time of the migration. Without it, the group is not a configuration object.
         for group in Vec::from_iter(earlier.listed_groups().filter(|group| group.is_local)) {
-            earlier.put(&Group { is_kept: false, users: Vec::new(), former_users: Vec::new(), ..group });
+            earlier.put(&Group { is_kept: false, users: Vec::new(), ..group });
         }
-    }
-    if version < 4 {
-        let position = earlier.meta.position;
-        version_4::cover_namesakes(&mut Draft::by(earlier, &mut Changes::default(), 0, 0, Actor::BROKER));
-        earlier.meta.position = position;
     }
 }

@@ -14,6 +14,7 @@ use super::raise;
 use crate::decide::{Draft, VERSION, VERSION_MIN};
 use crate::history::Cause;
 use crate::rows::{Cluster, Positions};
+use crate::state::Table;
 use crate::{Actor, Body, Changes, Command, Envelope, Event, Id, JournalRow, Outcome, Rejected, RowChange, State};
 
 /// A conversion in progress.
@@ -46,7 +47,7 @@ impl State {
         positions.is_some_and(|positions| positions.after < position && position <= positions.upto)
     }
 
-    /// [`State::needs_conversion`] for the state that has this row in [`Table::Cluster`](crate::state::Table::Cluster).
+    /// [`State::needs_conversion`] for the state that has this row in [`Table::Cluster`].
     pub fn needs_conversion_with(cluster: &[u8]) -> bool {
         Cluster::decode(cluster).is_ok_and(|cluster| cluster.version < VERSION_MIN)
     }
@@ -99,21 +100,32 @@ impl Tail {
 
         let before = self.state.clone();
         let mut decided = Changes::default();
-        self.state.apply(time_ms, command, &mut decided);
+        let stored_rows = rows_of(&before, &self.stored[0]);
+        let next_id = |table: Table, after: Id| {
+            let ids = created(stored_rows.as_ref()?, after, u64::MAX);
+            ids.into_iter().find(|(_, own)| *own == table as u8).map(|(id, _)| id)
+        };
+        self.state.apply_aligned(time_ms, command, &mut decided, next_id);
         let mut events = std::mem::take(&mut decided.events);
         (decided.journal, decided.journal_marks) = Default::default();
         if let Some(first) = events.first() {
             let stored = &self.stored[0];
             let upto = self.state.position().seq.max(before.position().seq + stored.len() as u64);
             let created = |rows: &[RowChange]| created(rows, before.position(), upto);
-            let (old, new) = (created(&rows_of(&before, stored).ok_or(mismatch)?), created(&decided.rows));
+            let (old, new) = (created(&stored_rows.ok_or(mismatch)?), created(&decided.rows));
             let is_old_id = |(id, _): &(Id, u8)| old.iter().any(|(old, _)| old == id);
             if author(first) != author(next) || !old.is_subset(&new) || !new.iter().all(is_old_id) {
                 return Err(mismatch);
             }
             self.withheld.extend(events.drain(stored.len().min(events.len())..));
+            let revisions = stored.iter().filter_map(|(envelope, _)| match &envelope.event {
+                Some(Event::ClusterPut(cluster)) => Some(cluster.policy_revision),
+                _ => None,
+            });
+            let revision = revisions.max().unwrap_or_default();
             self.state.meta.journal_hash.clone_from(&before.meta.journal_hash);
             self.keep_stored_events();
+            self.state.skip_to_revision(revision, &mut decided);
         }
         self.changes.append(decided);
         Ok(None)

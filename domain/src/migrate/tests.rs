@@ -5,7 +5,9 @@ use crate::command::{
     AddUser, Apply, ChangeUser, GroupChanges, GroupFields, Invite, RevokeToken, SetEndDate, UserChange,
 };
 use crate::decide::VERSION;
-use crate::rows::{Account, Directory, Group, Login, Policy, PortalToken, Reference, Revision, Row, Token, User};
+use crate::rows::{
+    Account, Directory, Group, Holder, HolderKind, Login, Policy, PortalToken, Reference, Revision, Row, Token, User,
+};
 use crate::spec::{Key, Kind, Object};
 use crate::state::{IndexKey, Table};
 use crate::testing::{Replica, apply, objects, put};
@@ -17,6 +19,9 @@ fn downgrade(replica: &mut Replica, version: u32) {
     state.put(&Cluster { version, ..state.cluster().unwrap() });
     for revision in Vec::from_iter(state.rows::<Revision>()) {
         state.delete(Table::Revision, revision.key());
+    }
+    for holder in Vec::from_iter(state.rows::<Holder>()) {
+        state.delete(Table::Holder, holder.key());
     }
     if version < 5 {
         change_all(state, |group: &mut Group| {
@@ -123,7 +128,9 @@ fn a_deleted_user_of_version_1_passes_a_deny_to_a_namesake_but_no_permit() {
         downgrade(&mut replica, 1);
         replica.state = replica.state.migrated();
         let namesake = replica.user("ann");
-        assert_eq!(references(&replica.state)[0].id, Some(if is_passed { namesake } else { ann }), "{effect}");
+        let reference = references(&replica.state).remove(0);
+        assert_eq!((reference.id, reference.denies), (Some(ann), is_passed), "{effect}");
+        assert!(replica.state.restricted(&reference).contains(&namesake));
     }
 }
 
@@ -241,5 +248,83 @@ fn a_rollback_to_a_deny_of_version_4_covers_the_name_that_it_had_then() {
     replica.done(replica.owner(), Body::Apply(Apply { puts, restores, ..Apply::default() }));
     let successor = replica.user("ann");
     let denied = references(&replica.state).remove(0);
-    assert_eq!((denied.id, denied.namesakes), (Some(id), vec![successor]));
+    assert_eq!(replica.state.restricted(&denied), [id, successor].into());
+}
+
+/// A reference as 0.5.0 stored it.
+#[derive(Clone, PartialEq, prost::Message)]
+struct OldReference {
+    #[prost(string, tag = "1")]
+    kind: String,
+    #[prost(message, optional, tag = "2")]
+    id: Option<Id>,
+    #[prost(string, tag = "3")]
+    name: String,
+    #[prost(message, optional, tag = "4")]
+    directory: Option<Id>,
+    #[prost(string, repeated, tag = "8")]
+    former_names: Vec<String>,
+}
+
+/// Makes this the only reference of the policy `p`, in a state of version 5.
+fn store_old(replica: &mut Replica, reference: &OldReference) {
+    downgrade(replica, 5);
+    let policy = Policy { references: Vec::new(), ..replica.state.find(IndexKey::name("p")).unwrap() };
+    let mut row = prost::Message::encode_to_vec(&policy);
+    prost::encoding::message::encode(5, reference, &mut row);
+    replica.state.put_stored(Table::Policy, &policy.key(), Some(row.into()));
+}
+
+#[test]
+fn the_former_names_in_a_reference_of_version_5_move_to_the_register() {
+    let mut replica = Replica::new();
+    let [id, heir] = ["cat", "bea"].map(|name| replica.user(name));
+    deny(&mut replica, "users: [cat]");
+    let former_names = vec!["ann".into(), "demo/bea".into()];
+    store_old(
+        &mut replica,
+        &OldReference { kind: "User".into(), id: Some(id), name: "ann".into(), directory: None, former_names },
+    );
+    let state = replica.state.migrated();
+    assert_eq!(state.holders(HolderKind::User, "ann"), [id]);
+    assert_eq!(state.restricted(&references(&state)[0]), [id, heir].into());
+    assert_eq!(
+        (state.position(), policy::revision(&state)),
+        (replica.state.position(), policy::revision(&replica.state))
+    );
+}
+
+#[test]
+fn a_reference_of_version_5_to_a_deleted_group_waits_for_its_own_directory_only() {
+    let mut replica = Replica::new();
+    replica.done(
+        replica.owner(),
+        apply(objects(r#"{kind: Policy, name: p, cedar: 'permit(principal in Group::"ops", action, resource);'}"#)),
+    );
+    let directory = replica.directory().id;
+    store_old(
+        &mut replica,
+        &OldReference { kind: "Group".into(), name: "ops".into(), directory, ..OldReference::default() },
+    );
+    replica.state = replica.state.migrated();
+    replica.done(replica.owner(), apply(objects("{kind: Group, name: ops}")));
+    assert!(!policy::is_there(&replica.state, &references(&replica.state)[0]));
+    let pushed = GroupFields { display_name: "ops".into(), ..GroupFields::default() };
+    let again = replica.done(replica.directory(), Body::CreateGroup(pushed))[0];
+    assert_eq!(references(&replica.state)[0].id, Some(again));
+}
+
+#[test]
+fn a_command_of_an_earlier_release_creates_the_id_that_it_had() {
+    let mut replica = Replica::new();
+    let had = Id::new(1, replica.state.position().seq + 3);
+    let create =
+        Command::new(replica.directory(), crate::testing::NODE, None, Body::CreateUser(crate::testing::user("ann")));
+    let next_id = |table, _| (table == Table::User).then_some(had);
+    replica.state.apply_aligned(replica.now_ms, &create, &mut Changes::default(), next_id);
+    assert_eq!(replica.state.user_named("ann").unwrap().id(), had);
+    let earlier = policy::revision(&replica.state);
+    replica.state.skip_to_revision(earlier + 2, &mut Changes::default());
+    assert_eq!((policy::revision(&replica.state), replica.state.position()), (earlier + 2, had));
+    assert!(replica.state.at_revision(earlier).is_some());
 }

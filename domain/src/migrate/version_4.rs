@@ -1,15 +1,13 @@
-//! Version 4: denies cover namesakes, groups record their origin, and credentials end with what they depend on.
+//! Version 4: groups record their origin, and credentials end with what they depend on.
 
 use crate::Event;
 use crate::decide::Draft;
 use crate::decide::people::invitation_mail::is_as_created;
 use crate::decide::people::{lifetime, portal_token};
-use crate::decide::policy::namesakes;
-use crate::rows::{Account, Directory, Group, Policy, PortalToken, User};
+use crate::rows::{Account, Directory, Group, PortalToken, User};
 
 pub(super) fn migrate(draft: &mut Draft) {
     record_origins(draft);
-    cover_namesakes(draft);
     bind_invitations(draft);
     pin_names(draft);
     end_tokens_without_provider(draft);
@@ -21,16 +19,6 @@ fn record_origins(draft: &mut Draft) {
     let Some(local) = draft.state.local_directory().filter(|local| local.token_sha256.is_empty()) else { return };
     for group in Vec::from_iter(draft.state.rows_of::<Group>(local.id(), 0)) {
         draft.emit(Event::GroupPut(Group { is_local: true, ..group }));
-    }
-}
-
-pub(super) fn cover_namesakes(draft: &mut Draft) {
-    for old in Vec::from_iter(draft.state.rows::<Policy>()) {
-        let mut policy = old.clone();
-        namesakes::begin(draft.state, &mut policy);
-        if policy != old {
-            draft.emit(Event::PolicyPut(policy));
-        }
     }
 }
 

@@ -76,11 +76,18 @@ impl Edits {
         }
         let mut scopes = BTreeSet::new();
         for loaded in self.policies.into_iter().map(Loaded::new) {
-            // A list also takes access away from the namesakes of its deleted members.
-            if loaded.forbids() && loaded.principals().iter().any(|scope| is_list(state, scope)) {
-                return None;
+            let mut principals = loaded.principals().to_vec();
+            if loaded.forbids() {
+                for scope in loaded.principals() {
+                    let &Scope::Entity(id, kind) = scope else { continue };
+                    principals.extend(state.heirs([id]).into_iter().map(|heir| Scope::Entity(heir, kind)));
+                }
+                // A list also takes access away from the heirs of its members.
+                if principals.iter().any(|scope| is_list(state, scope)) {
+                    return None;
+                }
             }
-            scopes.extend(loaded.principals().iter().cloned());
+            scopes.extend(principals);
         }
         let mut audience = Audience::default();
         let mut resources = BTreeSet::new();

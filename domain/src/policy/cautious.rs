@@ -6,8 +6,7 @@
 //!
 //! - attributes match in any case;
 //! - a segment covers everything within its hosts and networks, even what a narrower one serves;
-//! - a list of users covers the namesakes of its deleted members;
-//! - a user or group covers its namesakes;
+//! - a user, group or workload covers its namesakes and heirs;
 //! - the client types `client` and `browser` cover phones.
 //!
 //! **Invariant:** if the rewritten policies allow a request, the written ones allow it, whatever the unknown facts are.
@@ -18,6 +17,7 @@ use serde_json::{Value, json};
 
 use super::fact::{PATHS, attribute_path};
 use super::template::context_path;
+use crate::rows::HolderKind;
 use crate::{Id, phone};
 
 /// The attribute of the context that has the names of the unknown facts.
@@ -29,7 +29,7 @@ pub(super) const WIDER: &str = "wider";
 /// Each `if` or comparison of conditions within another doubles the size of the rewritten policy.
 const NESTED_MAX: usize = 6;
 
-/// The namesakes of the users and groups in a policy, by their entity IDs.
+/// The namesakes of the users, groups and workloads in a policy, by their entity IDs.
 pub(super) type Namesakes = BTreeMap<String, Vec<Id>>;
 
 /// Rewrites a policy in Cedar's JSON form. `forbids` is true if it takes access away where it applies.
@@ -38,8 +38,7 @@ pub(super) fn rewrite(policy: &Value, forbids: bool, namesakes: &Namesakes) -> V
     let mut clauses = Vec::new();
     if forbids {
         // A scope cannot be widened, but a condition can.
-        let moved =
-            ["principal", "resource"].into_iter().filter_map(|variable| take_scope(&mut policy, variable, namesakes));
+        let moved = ["principal", "resource"].into_iter().filter_map(|variable| take_scope(&mut policy, variable));
         clauses.extend(moved.map(|body| json!({ "kind": "when", "body": body })));
     }
     clauses.extend(policy["conditions"].as_array().into_iter().flatten().cloned());
@@ -79,12 +78,12 @@ pub(super) fn folded(value: &str) -> String {
 }
 
 /// Removes `in` from a scope, and returns it as a condition.
-fn take_scope(policy: &mut Value, variable: &str, namesakes: &Namesakes) -> Option<Value> {
+fn take_scope(policy: &mut Value, variable: &str) -> Option<Value> {
     let scope = &mut policy[variable];
-    let is_user_with_namesakes = scope["entity"]["type"] == "User"
-        && scope["entity"]["id"].as_str().is_some_and(|id| namesakes.contains_key(id));
     let entity = match scope["op"].as_str()? {
-        op if op == "in" || is_user_with_namesakes => std::mem::replace(scope, json!({ "op": "All" }))["entity"].take(),
+        op if op == "in" || (op == "==" && is_holder(&scope["entity"])) => {
+            std::mem::replace(scope, json!({ "op": "All" }))["entity"].take()
+        }
         "is" => scope.as_object_mut()?.remove("in")?["entity"].take(),
         _ => return None,
     };
@@ -132,41 +131,46 @@ fn condition(expression: &Value, takes_away: bool, namesakes: &Namesakes) -> Val
         _ => {
             let widened = takes_away.then(|| widened(operator, operands)).flatten();
             let widened = widened.unwrap_or_else(|| expression.clone());
-            guarded(
-                expression,
-                if takes_away { or_phone(or_namesakes(widened, namesakes)) } else { widened },
-                takes_away,
-            )
+            guarded(expression, if takes_away { or_phone(or_heirs(widened, namesakes)) } else { widened }, takes_away)
         }
     }
 }
 
-/// A condition that is also met with namesakes in place of the users and groups in it.
-fn or_namesakes(expression: Value, namesakes: &Namesakes) -> Value {
-    fn substitute(value: &mut Value, namesakes: &Namesakes, round: usize) {
-        if let Some(Value::String(id)) = value.pointer_mut("/__entity/id")
-            && let Some(namesake) = namesakes.get(id).and_then(|ids| ids.get(round))
-        {
-            *id = namesake.to_string();
-        }
+/// A condition that is also met by the namesakes and heirs of the users, groups and workloads in it.
+fn or_heirs(expression: Value, namesakes: &Namesakes) -> Value {
+    fn collect<'a>(value: &'a Value, holders: &mut Vec<&'a Value>) {
         match value {
-            Value::Object(fields) => fields.values_mut().for_each(|field| substitute(field, namesakes, round)),
-            Value::Array(items) => items.iter_mut().for_each(|item| substitute(item, namesakes, round)),
+            Value::Object(fields) => match fields.get("__entity") {
+                Some(entity) => holders.extend((is_holder(entity) && entity["id"] != WIDER).then_some(entity)),
+                None => fields.values().for_each(|field| collect(field, holders)),
+            },
+            Value::Array(items) => items.iter().for_each(|item| collect(item, holders)),
             _ => {}
         }
     }
-    let mut variants = Vec::new();
-    for round in 0..namesakes.values().map(Vec::len).max().unwrap_or(0) {
-        let mut variant = expression.clone();
-        substitute(&mut variant, namesakes, round);
-        variants.extend((variant != expression).then_some(variant));
-    }
-    if variants.is_empty() {
+    let mut holders = Vec::new();
+    collect(&expression, &mut holders);
+    if holders.is_empty() {
         return expression;
     }
-    variants.push(expression);
-    // A set, because a chain of `||` would nest deeper with each namesake.
-    json!({ "contains": { "left": { "Set": variants }, "right": { "Value": true } } })
+    let literal = |kind: &Value, id: Value| json!({ "Value": { "__entity": { "type": kind, "id": id } } });
+    let mut others = Vec::new();
+    for holder in &holders {
+        let ids = holder["id"].as_str().and_then(|id| namesakes.get(id)).into_iter().flatten();
+        others.extend(ids.map(|id| literal(&holder["type"], id.to_string().into())));
+    }
+    let all = holders.iter().map(|holder| literal(&holder["type"], holder["id"].clone())).chain(others.iter().cloned());
+    let principal = json!({ "Var": "principal" });
+    let mut inherits = json!({ "in": { "left": wider(&principal), "right": { "Set": Vec::from_iter(all) } } });
+    if !others.is_empty() {
+        inherits =
+            json!({ "||": { "left": inherits, "right": { "in": { "left": principal, "right": { "Set": others } } } } });
+    }
+    json!({ "||": { "left": expression, "right": inherits } })
+}
+
+fn is_holder(entity: &Value) -> bool {
+    entity["type"].as_str().and_then(HolderKind::of).is_some()
 }
 
 /// A condition that a phone also meets if a client or a browser would. Like a client it reaches any port, and like a browser it
@@ -238,7 +242,8 @@ fn guarded(reading: &Value, expression: Value, takes_away: bool) -> Value {
 fn widened(operator: &str, operands: &Value) -> Option<Value> {
     let (left, right) = (&operands["left"], &operands["right"]);
     let within = |parents: &Value| {
-        let wider = wider(left)?;
+        // `or_heirs` widens the principal.
+        let wider = wider(left).filter(|_| left["Var"] == "resource")?;
         Some(json!({ "||": {
             "left": { "in": { "left": left, "right": parents } },
             "right": { "in": { "left": wider, "right": parents } },

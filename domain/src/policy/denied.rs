@@ -1,11 +1,10 @@
 //! Finds the groups whose members a policy may take access from.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::cautious::folded;
 use super::tree::{GroupTest, Polarity, group_tests};
 use crate::rows::{Group, Policy, Reference};
-use crate::state::Shared;
 use crate::{Id, State};
 
 impl State {
@@ -43,8 +42,9 @@ impl State {
     }
 
     fn denying_by_reference(&self, group: Id) -> Option<String> {
-        let denies = |it: &Reference| it.denies && (it.id == Some(group) || it.namesakes.contains(&group));
-        let mut policies = self.sharing::<Policy>(&Shared::Named(group)).into_iter();
+        let ids = BTreeSet::from_iter(self.predecessors([group]).into_iter().chain([group]));
+        let denies = |it: &Reference| it.denies && it.holders().any(|id| ids.contains(&id));
+        let mut policies = self.policies_naming(ids.iter().copied());
         policies.find(|it| !it.expired && it.references.iter().any(denies)).map(|policy| policy.name)
     }
 
@@ -58,9 +58,21 @@ impl State {
     }
 }
 
-/// Returns true if a policy may compare the attribute `groups` with a text, which may also mean a provider's claim.
-pub(crate) fn compares_groups(policy: &Policy, text: &str) -> bool {
-    group_tests(&policy.template).iter().any(|test| concerns(test, &[folded(text)].into()))
+/// The texts with which policies may compare the attribute `groups`, which may also mean a provider's claim.
+pub(crate) struct GroupComparisons(BTreeMap<Option<String>, String>);
+
+impl GroupComparisons {
+    pub fn read(state: &State) -> Self {
+        let tests = |policy: Policy| {
+            group_tests(&policy.template).into_iter().map(move |test| (test.value, policy.name.clone()))
+        };
+        Self(state.rows().flat_map(tests).collect())
+    }
+
+    /// A policy that may compare the attribute with a text.
+    pub fn with(&self, text: &str) -> Option<&String> {
+        self.0.get(&Some(folded(text))).or_else(|| self.0.get(&None))
+    }
 }
 
 /// The values that a group adds to the attribute `groups`, folded.

@@ -325,7 +325,10 @@ pub(super) struct Subject {
     pub id: Id,
     pub name: String,
     pub groups: Vec<Id>,
-    /// Lists of users that had a deleted user of the same name. They count where a policy takes access away.
+    /// The users or workloads whose restrictions it inherits.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub predecessors: Vec<Id>,
+    /// Groups whose restrictions it inherits. They count where a policy takes access away.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former_groups: Vec<Id>,
     /// IDs and names of the user's disabled groups. They are among `former_groups` instead of `groups`.
@@ -367,6 +370,7 @@ impl Subject {
             id,
             name,
             groups,
+            predecessors: Vec::new(),
             former_groups: Vec::new(),
             disabled_groups: Vec::new(),
             group_aliases: Vec::new(),
@@ -383,11 +387,10 @@ impl Subject {
                 let directory = directory_name(state, &user);
                 let group_of = |number: &u32| state.find_id(Table::Group, &IndexKey::Number(*number));
                 let groups: Vec<Id> = user.groups.iter().filter_map(group_of).collect();
-                let former_groups = state.lists_of_namesakes(&user, &groups);
                 let barred =
                     (!user.is_enabled()).then_some(Reason::PrincipalInactive).or_else(|| held(id, user.vouched_epoch));
-                let mut found =
-                    Self { former_groups, directory, until_ms, ..subject("User", id, user.user_name, groups) };
+                let mut found = Self { directory, until_ms, ..subject("User", id, user.user_name, groups) };
+                found.inherit(state);
                 found.set_aside_disabled(state);
                 Some((found, barred))
             }
@@ -395,7 +398,9 @@ impl Subject {
                 let workload: rows::Workload = state.by_id(id)?;
                 let barred = workload.revoked.then_some(Reason::PrincipalRevoked);
                 let barred = barred.or_else(|| held(id, workload.vouched_epoch));
-                Some((subject("Workload", id, workload.name, Vec::new()), barred))
+                let mut found = subject("Workload", id, workload.name, Vec::new());
+                found.inherit(state);
+                Some((found, barred))
             }
             Principal::Device(id) => {
                 let device: rows::Device = state.by_id(id)?;
@@ -409,6 +414,16 @@ impl Subject {
                 Some((subject("Anonymous", id, application.spec.name, Vec::new()), None))
             }
         }
+    }
+
+    /// Reads from the name register whose restrictions apply too.
+    pub fn inherit(&mut self, state: &State) {
+        let inherited = state.inherited(self.id, &self.groups);
+        (self.predecessors, self.former_groups) = (inherited.predecessors, inherited.groups);
+    }
+
+    fn inherits(&self) -> bool {
+        !self.predecessors.is_empty() || !self.former_groups.is_empty()
     }
 
     /// Adds the attributes that policies read, or all.
@@ -454,7 +469,8 @@ impl Subject {
     pub fn candidates<'i>(&self, policies: &'i PolicyIndex, verdict: &Verdict) -> Vec<&'i Arc<Loaded>> {
         let mut principals = self.scopes();
         let mut found = policies.candidates(&principals, &resource_scopes(&verdict.matched));
-        if !(self.former_groups.is_empty() && verdict.covering.is_empty()) {
+        if self.inherits() || !verdict.covering.is_empty() {
+            principals.extend(self.predecessors.iter().map(|&id| Scope::Entity(id, self.kind)));
             principals.extend(self.former_groups.iter().map(|&group| Scope::Entity(group, "Group")));
             let resources = resource_scopes(&[&verdict.matched[..], &verdict.covering].concat());
             found.extend(policies.candidates(&principals, &resources).into_iter().filter(|loaded| loaded.forbids()));
@@ -739,8 +755,9 @@ impl<'a> Asked<'a> {
             let groups = segment.groups.iter().map(|&group| uid("SegmentGroup", group)).collect();
             Entity::new_no_attrs(uid("Segment", segment.segment), groups)
         }));
-        if !subject.tags.is_empty() || !subject.former_groups.is_empty() {
+        if !subject.tags.is_empty() || subject.inherits() {
             let groups = subject.former_groups.iter().map(|&group| uid("Group", group));
+            let groups = groups.chain(subject.predecessors.iter().map(|&id| uid(subject.kind, id)));
             let tags = subject.tags.iter().map(|(name, values)| {
                 let aliases = subject.group_aliases.iter().filter(|_| claims::is_groups(name));
                 (name.clone(), texts(values.iter().chain(aliases).map(|value| folded(value))))

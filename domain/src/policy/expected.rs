@@ -5,10 +5,10 @@ use std::cell::LazyCell;
 use super::{Claimed, Context, ELSEWHERE, PolicyIndex, Principal, Request, TalkPolicies, decide};
 use crate::id::Id;
 use crate::name::Host;
-use crate::rows::{self, Transport, Workload};
+use crate::rows::{self, HolderKind, Transport, Workload};
 use crate::segment::{Endpoint, SegmentIndex};
 use crate::spec::Expected;
-use crate::state::{IndexKey, State, Table};
+use crate::state::{IndexKey, State};
 
 /// Results of the expectations in a state.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -79,7 +79,7 @@ fn check_tests_of(
         for expected in &policy.tests {
             let test = format!("policy `{}`: test `{expected}`", policy.name);
             let verdict = match expected.software.is_empty() {
-                true => verdict(state, segments, policies, expected, now_ms),
+                true => verdict(state, segments, policies, &policy, expected, now_ms),
                 false => verdict_on_talk(state, &talk, expected),
             };
             let why = match verdict {
@@ -112,6 +112,7 @@ fn verdict(
     state: &State,
     segments: &SegmentIndex,
     policies: &PolicyIndex,
+    policy: &rows::Policy,
     expected: &Expected,
     now_ms: u64,
 ) -> Result<(bool, String), Problem> {
@@ -154,7 +155,7 @@ fn verdict(
         context = context.with_approval(segment.segment);
     }
     let mut outcome = (false, String::new());
-    for (state, principal) in subjects(state, expected)? {
+    for (state, principal) in subjects(state, policy, expected)? {
         let request = Request { principal, endpoint: endpoint.clone(), context: context.clone() };
         let verdict = decide(&state, segments, policies, &request);
         let has_disabled_group = |user: rows::User| state.groups_of(&user).any(|group| group.disabled);
@@ -170,15 +171,12 @@ fn verdict(
     Ok(outcome)
 }
 
-/// Whom a test is about, each with a state that has them. A test of a denial is also about namesakes in other directories.
-fn subjects(state: &State, expected: &Expected) -> Result<Vec<(State, Principal)>, Problem> {
-    let named = |table, name: &str, only: Option<Id>| match state.all_named(table, name) {
-        all if all.len() > 1 && !expected.allowed => all,
-        _ => Vec::from_iter(only),
-    };
+/// Whom a test is about, each with a state that has them.
+fn subjects(state: &State, policy: &rows::Policy, expected: &Expected) -> Result<Vec<(State, Principal)>, Problem> {
+    let named = |kind, name: &str| state.tested(policy, kind, name, expected.allowed);
     match (expected.user.as_str(), &expected.groups[..], expected.workload.as_str()) {
         (name, [], "") if !name.is_empty() => {
-            let mut users = named(Table::User, name, state.user_named(name).ok().and_then(|user| user.id));
+            let mut users = named(HolderKind::User, name);
             users.retain(|id| state.by_id::<rows::User>(*id).is_some_and(|user| user.is_enabled()));
             if users.is_empty() {
                 return Err(Problem::Unclear("the user does not exist or is disabled".into()));
@@ -188,7 +186,7 @@ fn subjects(state: &State, expected: &Expected) -> Result<Vec<(State, Principal)
         ("", names @ [_, ..], "") => {
             let mut groups = Vec::new();
             for name in names {
-                let ids = named(Table::Group, name, state.group_named(name).ok().and_then(|group| group.id));
+                let ids = named(HolderKind::Group, name);
                 if ids.is_empty() {
                     return Err(Problem::Unclear(format!("group `{name}` does not exist")));
                 }
@@ -198,7 +196,10 @@ fn subjects(state: &State, expected: &Expected) -> Result<Vec<(State, Principal)
             Ok((0..most).map(|nth| member(state, groups.iter().map(|ids| ids[nth % ids.len()]))).collect())
         }
         ("", [], name) if !name.is_empty() => {
-            let workload = state.find::<Workload>(IndexKey::name(name)).filter(|workload| !workload.revoked);
+            let workload = named(HolderKind::Workload, name)
+                .into_iter()
+                .filter_map(|id| state.by_id::<Workload>(id))
+                .find(|it| !it.revoked);
             let workload = workload.ok_or_else(|| Problem::Unclear("the workload does not exist".into()))?;
             Ok(vec![(state.clone(), Principal::Workload(workload.id()))])
         }

@@ -242,6 +242,9 @@ pub(super) fn explained(
             explanation.message += &format!(", unless it is the same server as {names}");
         }
     }
+    if let Some(subject) = found.as_ref().filter(|_| !verdict.allowed) {
+        super::inherited::explain(state, subject, traced.iter().map(|traced| &traced.trace), &mut explanation);
+    }
     // Released programs cannot read the new codes.
     match explanation.reason {
         Reason::ApplicationDisabled | Reason::NotForPhones => explanation.reason = Reason::NoPermit,

@@ -10,91 +10,44 @@ use serde_json::Value;
 use super::nesting::string_length;
 use super::template::profiles_in;
 use crate::id::Id;
-use crate::rows::{self, Directory, Policy, Reference};
+use crate::register::Usage;
+use crate::rows::{self, Policy, Reference};
 use crate::spec::Rule;
-use crate::state::{IndexKey, State, Table, Unnamed};
+use crate::state::{IndexKey, State, Table};
 
-/// Resolves a name in a policy to the object that it refers to now.
-pub(crate) fn resolve(state: &State, kind: &str, name: &str) -> Result<Id, Unnamed> {
-    let table = match kind {
-        "User" => return state.user_id_named(name),
-        "Group" => return state.group_id_named(name),
-        "Workload" => Table::Workload,
-        "Segment" => Table::Segment,
-        "SegmentGroup" => Table::SegmentGroup,
-        "Software" => Table::Software,
-        _ => return Err(Unnamed::Unknown),
-    };
-    state.find_id(table, &IndexKey::name(name)).ok_or(Unnamed::Unknown)
+/// The application, application group or software that has a name now.
+pub(crate) fn resolve(state: &State, kind: &str, name: &str) -> Option<Id> {
+    state.find_id(table_of(kind)?, &IndexKey::name(name))
 }
 
 /// Returns true if the object that a reference is bound to exists.
 pub fn is_there(state: &State, reference: &Reference) -> bool {
-    let table = match reference.kind.as_str() {
-        "User" => Table::User,
-        "Group" => Table::Group,
-        "Segment" => Table::Segment,
-        _ => return object(state, reference).is_some(),
-    };
-    // Without decoding the row: health checks ask this about every name in every policy.
-    reference.id.is_some_and(|id| state.stored(table, &id.key()).is_some())
+    let table = reference.holder_kind().map(rows::HolderKind::table).or_else(|| table_of(&reference.kind));
+    table.zip(reference.id).is_some_and(|(table, id)| state.stored(table, &id.key()).is_some())
 }
 
-/// The directory of the object that a reference is bound to, or waits for.
-pub(crate) fn directory_of(state: &State, reference: &Reference) -> Option<Id> {
-    object(state, reference).map_or(reference.directory, |(directory, _)| directory)
-}
-
-/// The directory and the name of the object that a reference is bound to.
-fn object(state: &State, reference: &Reference) -> Option<(Option<Id>, String)> {
-    let id = reference.id?;
-    match reference.kind.as_str() {
-        // The name is the fourth field, and precedes the groups and attributes.
-        "User" => state.head::<rows::User>(Table::User, id, 4).map(|row| (row.directory, row.user_name)),
-        "Group" => state.group_head(id).map(|row| (row.directory, row.display_name)),
-        "Workload" => state.by_id::<rows::Workload>(id).map(|row| (None, row.name)),
+/// The name that `get` prints for a reference: as written, while that is its object's name.
+pub fn name_now(state: &State, reference: &Reference) -> String {
+    if let Some(kind) = reference.holder_kind() {
+        return state.spelling(kind, reference);
+    }
+    let renamed = reference.id.filter(|_| resolve(state, &reference.kind, &reference.name) != reference.id);
+    let name = renamed.and_then(|id| match table_of(&reference.kind)? {
         // The name is the second field, and precedes the hosts.
-        "Segment" => state.head::<rows::Segment>(Table::Segment, id, 2).map(|row| (None, row.name)),
-        "SegmentGroup" => state.by_id::<rows::SegmentGroup>(id).map(|row| (None, row.name)),
-        "Software" => state.by_id::<rows::Software>(id).map(|row| (None, row.spec.name)),
+        Table::Segment => state.head::<rows::Segment>(Table::Segment, id, 2).map(|row| row.name),
+        Table::SegmentGroup => state.by_id::<rows::SegmentGroup>(id).map(|row| row.name),
+        _ => None,
+    });
+    name.unwrap_or_else(|| reference.name.clone())
+}
+
+fn table_of(kind: &str) -> Option<Table> {
+    match kind {
+        "Segment" => Some(Table::Segment),
+        "SegmentGroup" => Some(Table::SegmentGroup),
+        "Software" => Some(Table::Software),
         _ => None,
     }
-}
-
-/// The current name of a reference: as written, while that still resolves to the same object, and with its directory
-/// where the name alone does not.
-pub fn name_now(state: &State, reference: &Reference) -> String {
-    // A qualified or newer name would not mean the namesakes.
-    if !reference.namesakes.is_empty() {
-        return reference.name.clone();
-    }
-    let leads_to = |name: &str| resolve(state, &reference.kind, name);
-    let (directory, name, is_right) = match object(state, reference) {
-        Some(_) if leads_to(&reference.name) == reference.id.ok_or(Unnamed::Unknown) => return reference.name.clone(),
-        Some((directory, name)) => {
-            let is_right = leads_to(&name) == reference.id.ok_or(Unnamed::Unknown);
-            (directory, name, is_right)
-        }
-        // A reference to a deleted object is never bound to a namesake, so its name needs no directory.
-        None if reference.id.is_some() => return reference.awaited().to_owned(),
-        None => {
-            let name = reference.awaited().to_owned();
-            let is_right = leads_to(&name) == Err(Unnamed::Unknown);
-            (reference.directory, name, is_right)
-        }
-    };
-    match directory.and_then(|id| state.by_id::<Directory>(id)) {
-        Some(directory) if !is_right || needs_directory(reference, &directory, &name) => {
-            format!("{}/{name}", directory.name)
-        }
-        _ => name,
-    }
-}
-
-/// A deny that was written with a directory covers only that one. Its bare name would mean all of them.
-fn needs_directory(reference: &Reference, directory: &Directory, name: &str) -> bool {
-    let has_it = |name: &str| name.split_once('/').is_some_and(|(it, _)| it.eq_ignore_ascii_case(&directory.name));
-    reference.denies && has_it(&reference.name) && !has_it(name)
 }
 
 /// The text of a policy, with the current names of the objects it refers to. `is_same` returns true if two names are
@@ -161,9 +114,13 @@ fn unescaped(kind: &str, literal: &str) -> Option<String> {
     policy.entity_literals().first().map(|uid| uid.id().unescaped().to_owned())
 }
 
-/// References of a policy whose objects do not exist.
+/// References of a policy that concern nobody who exists.
 pub fn unresolved<'a>(state: &'a State, policy: &'a Policy) -> impl Iterator<Item = &'a Reference> {
-    policy.references.iter().filter(|reference| !is_there(state, reference) && reference.namesakes.is_empty())
+    let restricts_somebody = |reference: &Reference| {
+        let exists = |id| reference.holder_kind().is_some_and(|kind| state.exists(kind, id));
+        reference.denies && state.restricted(reference).into_iter().any(exists)
+    };
+    policy.references.iter().filter(move |reference| !is_there(state, reference) && !restricts_somebody(reference))
 }
 
 /// Posture profiles that a policy asks for.
@@ -177,14 +134,15 @@ pub fn profiles(policy: &Policy) -> BTreeSet<String> {
     names
 }
 
-/// References to users by a former name that somebody else has now.
+/// References that grant access under a former name, which somebody else has now.
 pub fn mistaken<'a>(state: &'a State, policy: &'a Policy) -> impl Iterator<Item = &'a Reference> {
-    let leads_elsewhere = |reference: &&Reference| {
-        resolve(state, "User", &reference.name)
-            .is_ok_and(|id| Some(id) != reference.id && !reference.namesakes.contains(&id))
-    };
-    let people = policy.references.iter().filter(|reference| reference.kind == "User" && is_there(state, reference));
-    people.filter(leads_elsewhere)
+    policy.references.iter().filter(|reference| {
+        let holder = || state.living_holder(reference.holder_kind()?, &reference.name);
+        !reference.denies
+            && is_there(state, reference)
+            && name_now(state, reference) != reference.name
+            && holder().is_some_and(|id| Some(id) != reference.id)
+    })
 }
 
 /// The text of a policy without its names.
@@ -257,6 +215,15 @@ impl<'a> Effects<'a> {
     /// Returns true if reference `$number` can only grant access to what it names, never take it away.
     pub fn admits(&self, number: usize) -> bool {
         self.entities().is_some_and(|[_, denying]| !denying.contains(&format!("${number}")))
+    }
+
+    /// What the user, group or workload in reference `$number` gains or loses.
+    pub fn usage(&self, number: usize) -> Usage {
+        match (self.admits(number), self.excludes(number)) {
+            (true, _) => Usage::Grants,
+            (false, true) => Usage::Restricts,
+            (false, false) => Usage::Both,
+        }
     }
 
     fn entities(&self) -> Option<&[BTreeSet<String>; 2]> {

@@ -10,8 +10,8 @@ use super::{Context, Entitlement, Entitlements, PolicyIndex, Principal};
 use crate::history::{Cause, Chain, Step, Undo, Unknown, Visited};
 use crate::rows::{Directory, Group, Login, Policy, Segment, User, WebApplication, Workload};
 use crate::segment::SegmentIndex;
-use crate::state::{IndexKey, Table};
-use crate::{Id, State};
+use crate::state::{IndexKey, Table, last_changes};
+use crate::{Id, RowChange, State};
 
 /// The result for one application.
 #[derive(Debug, Default)]
@@ -72,6 +72,7 @@ pub fn review(
     let mut walk = Walk {
         stops: Stops { chain: Chain::new(until, records), since_ms, steps: Vec::new(), dates: BTreeMap::new() },
         state: until.as_of(until.time_ms()),
+        unmigrated: None,
         open: BTreeMap::new(),
         review: Review::default(),
     };
@@ -101,7 +102,7 @@ pub fn review(
             }
         }
     }
-    let Walk { open, mut review, stops, state } = walk;
+    let Walk { open, mut review, stops, state, .. } = walk;
     // Before the first configuration, nobody could reach anything.
     review.gaps.retain(|it| !matches!(it, Unknown::NotBegun(_)) || super::revision(&state) > 0);
     review.periods.extend(open.into_values().map(|it| Period { from_ms: stops.since_ms, ..it }));
@@ -114,6 +115,8 @@ pub fn review(
 struct Walk<I> {
     stops: Stops<I>,
     state: State,
+    /// Before an upgrade: the rows as they were stored, to which the history refers.
+    unmigrated: Option<State>,
     /// Periods whose start has not been reached yet.
     open: BTreeMap<Principal, Period>,
     review: Review,
@@ -201,14 +204,14 @@ impl<I: Iterator<Item = Vec<u8>>> Walk<I> {
         }
         let Some((at_ms, step)) = self.stops.steps.pop() else { return Some(None) };
         let mut undo = Undo::default();
-        if undo.add(&self.state, &step).is_none() {
+        if undo.add(self.unmigrated.as_ref().unwrap_or(&self.state), &step).is_none() {
             self.review.gaps.push(Unknown::Missing(at_ms));
             self.stops.since_ms = at_ms;
             return Some(None);
         }
         self.state.go_back_to(at_ms);
         let after = self.state.clone();
-        undo.apply(&mut self.state);
+        self.take_back(undo, &step);
         for (table, id, date) in step.end_dates(&self.state) {
             self.stops.add_date(&self.state, table, id, date);
         }
@@ -223,6 +226,38 @@ impl<I: Iterator<Item = Vec<u8>>> Walk<I> {
         let change =
             Change { cause: step.cause(), actor: step.actor_text(), actor_name, position: Some(step.position) };
         Some(Some(Examination { at_ms, change: Some(change), principals: Some(principals) }))
+    }
+
+    /// Takes a step back, and keeps the state at today's version.
+    fn take_back(&mut self, undo: Undo, step: &Step) {
+        let mut stored = self.unmigrated.take().unwrap_or_else(|| self.state.clone());
+        stored.go_back_to(self.state.time_ms());
+        undo.apply(&mut stored);
+        if stored.version() == self.state.version() || !stored.is_initialised() {
+            self.state = stored;
+            return;
+        }
+        // Most steps change a user or a sign-in, and migrating takes as long as the configuration is large.
+        let is_plain = |(table, key): (Table, &[u8])| match (table, Id::from_key(key)) {
+            (Table::User, Some(id)) => self.state.predecessors([id]).is_empty(),
+            (Table::Group, Some(id)) => {
+                self.state.predecessors([id]).is_empty()
+                    && stored.group_without_users(id).is_some_and(|it| it.is_pushed())
+            }
+            _ => [Table::Members, Table::Login, Table::Account, Table::Device, Table::DeviceFacts, Table::Address]
+                .contains(&table),
+        };
+        if step.keys().all(is_plain) {
+            let row = |(table, key): (Table, &[u8])| RowChange {
+                table: table as u8,
+                key: key.to_vec(),
+                value: stored.stored(table, key).cloned(),
+            };
+            self.state.overwrite(&last_changes(step.keys().map(row).collect()), stored.position());
+        } else {
+            self.state = stored.migrated();
+        }
+        self.unmigrated = Some(stored);
     }
 }
 
@@ -271,9 +306,12 @@ fn named_in(step: &Step, sides: [&State; 2]) -> (BTreeSet<Principal>, bool) {
                 is_wider |= meaning(sides[0]) != meaning(sides[1]);
             }
             (Table::Members | Table::Account, _) => {}
+            (Table::Holder, Some(id)) => is_wider |= sides[0].predecessors([id]) != sides[1].predecessors([id]),
             _ => is_wider |= table.class() == crate::history::Class::Entitlement,
         }
     }
+    let heirs = sides.iter().flat_map(|it| it.heirs(principals.iter().map(|principal| principal.id())));
+    is_wider |= heirs.count() > 0;
     (principals, is_wider)
 }
 

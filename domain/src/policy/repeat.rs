@@ -148,8 +148,7 @@ impl Inputs {
                     claims::groups(state, user, &inputs.context).map(|names| (claims::GROUPS.to_owned(), names)),
                 );
             }
-            subject.former_groups =
-                user.map(|user| state.lists_of_namesakes(&user, &subject.groups)).unwrap_or_default();
+            subject.inherit(state);
             subject.set_aside_disabled(state);
         }
         if let Some(device) = inputs.context.device.filter(|_| !profiles.is_empty()) {

@@ -18,7 +18,7 @@ pub struct Delegation {
     /// The segment group.
     #[prost(message, required, tag = "3")]
     pub segment_group: Id,
-    /// Users and groups. Deleted ones stay, so that an old file cannot appoint a namesake from a directory.
+    /// Users and groups. Deleted ones stay for as long as the files name them.
     #[prost(message, repeated, tag = "4")]
     pub leads: Vec<Reference>,
     /// Allotted host patterns, in canonical form.

@@ -231,7 +231,7 @@ by_id!(Bar, Table::Bar, |r| {
     shared.map(|shared| IndexKey::Shared(shared, r.id())).collect()
 });
 
-/// A group of users.
+/// A group of users. Earlier releases used the field numbers 20 and 24.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Group {
     /// ID.
@@ -261,9 +261,6 @@ pub struct Group {
     /// The administrator's role that its members have.
     #[prost(enumeration = "AdminRole", tag = "9")]
     pub role: i32,
-    /// Names that administrators have replaced, the latest first.
-    #[prost(string, repeated, tag = "20")]
-    pub former_names: Vec<String>,
     /// It counts only where a policy takes access away.
     #[prost(bool, tag = "21")]
     pub disabled: bool,
@@ -279,10 +276,6 @@ pub struct Group {
     /// Pruning leaves it alone. A new field must have a lower tag: see `state/long_lists.rs`.
     #[prost(bool, tag = "23")]
     pub is_kept: bool,
-    /// Entries that files may still list: those that were removed from a group of administrators or leads, and those whose
-    /// name was given to a successor.
-    #[prost(message, repeated, tag = "24")]
-    pub former_users: Vec<Reference>,
 }
 
 impl Group {
@@ -328,9 +321,6 @@ impl GroupHead {
     pub(crate) const TAG_LAST: u32 = 9;
 }
 
-/// In the index, the kind of a name that a list has bound to a user.
-pub(crate) const LISTED: &str = "Listed";
-
 by_id!(Group, Table::Group, |r| {
     let directory = r.directory.unwrap_or_default();
     let mut keys =
@@ -339,12 +329,10 @@ by_id!(Group, Table::Group, |r| {
     if !r.external_id.is_empty() {
         keys.push(IndexKey::Shared(Shared::External(directory, r.external_id.clone()), r.id()));
     }
-    keys.extend(super::transition::disabled_keys(r.id(), r.disabled, &r.former_names));
+    keys.extend(super::transition::disabled_keys(r.id(), r.disabled, &[]));
     keys.extend(r.source_name().map(|name| IndexKey::Shared(Shared::awaited("Group", name), r.id())));
-    let awaited = r.users.iter().filter(|user| user.id.is_none());
-    keys.extend(awaited.map(|user| IndexKey::Shared(Shared::awaited(&user.kind, user.awaited()), r.id())));
-    let bound = r.users.iter().filter(|user| user.id.is_some());
-    keys.extend(bound.flat_map(Reference::names).map(|name| IndexKey::Shared(Shared::awaited(LISTED, name), r.id())));
+    let namesakes = r.users.iter().flat_map(|user| &user.namesakes).map(|id| Shared::Namesake(*id));
+    keys.extend(r.users.iter().flat_map(Reference::index).chain(namesakes).map(|key| IndexKey::Shared(key, r.id())));
     keys
 });
 

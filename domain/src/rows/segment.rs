@@ -142,6 +142,7 @@ pub struct Segment {
 by_id!(Segment, Table::Segment, |r| {
     let mut keys = vec![IndexKey::name(&r.name)];
     keys.extend(super::transition::disabled_keys(r.id(), r.disabled, &r.former_names));
+    keys.extend(r.owners.iter().flat_map(Reference::index).map(|key| IndexKey::Shared(key, r.id())));
     if !r.networks.is_empty() {
         keys.push(IndexKey::Shared(Segment::with_networks(), r.id()));
     }

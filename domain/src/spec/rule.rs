@@ -8,6 +8,7 @@ use utoipa::ToSchema;
 
 use super::posture::Accepted;
 use super::{Named, is_default};
+use crate::rows::HolderKind;
 
 /// An allow or deny rule: its subjects, applications and conditions. In each list, any match is enough.
 #[derive(Clone, PartialEq, Serialize, Deserialize, ToSchema, prost::Message)]
@@ -256,6 +257,21 @@ pub struct Expected {
     #[schema(value_type = BTreeMap<String, serde_json::Value>)]
     #[prost(btree_map = "string, message", tag = "16")]
     pub claims: BTreeMap<String, Accepted>,
+}
+
+impl Expected {
+    /// The users, groups and workloads that it names.
+    pub(crate) fn names(&self) -> impl Iterator<Item = (HolderKind, &String)> {
+        let groups = self.groups.iter().map(|name| (HolderKind::Group, name));
+        let others = [(HolderKind::User, &self.user), (HolderKind::Workload, &self.workload)];
+        groups.chain(others).filter(|(_, name)| !name.is_empty())
+    }
+
+    pub(crate) fn names_mut(&mut self) -> impl Iterator<Item = (HolderKind, &mut String)> {
+        let groups = self.groups.iter_mut().map(|name| (HolderKind::Group, name));
+        let others = [(HolderKind::User, &mut self.user), (HolderKind::Workload, &mut self.workload)];
+        groups.chain(others).filter(|(_, name)| !name.is_empty())
+    }
 }
 
 /// Refuses an empty list: without its restriction, a rule would concern everybody or everything.

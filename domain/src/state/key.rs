@@ -128,6 +128,7 @@ impl Place {
                     Shared::External(directory, external) => digest(3, &directory.key(), external.as_bytes()),
                     Shared::Owner(owner) => digest(4, &owner.key(), &[]),
                     Shared::Named(object) => digest(5, &object.key(), &[]),
+                    Shared::Namesake(user) => digest(9, &user.key(), &[]),
                     Shared::ProviderSession(key) => digest(8, &[], key.as_bytes()),
                     Shared::Awaited(kind, name) => digest(6, kind.as_bytes(), format!("\n{name}").as_bytes()),
                 };

@@ -8,7 +8,7 @@ use super::{State, Table, decoded};
 use crate::Id;
 use crate::rows::Group;
 
-/// `users` and `former_users`.
+/// `users`, and a second list that rows of 0.5.0 have.
 const LIST_TAGS: [u32; 2] = [10, 24];
 /// `is_kept`, which no earlier version writes. So the order of its rows' fields is ours to choose.
 const KEPT_TAG: u32 = 23;

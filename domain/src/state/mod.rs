@@ -446,20 +446,14 @@ impl State {
 
     /// Rows that share a key, in order of creation.
     pub fn sharing<R: Row>(&self, shared: &Shared) -> Vec<R> {
-        self.sharing_except(shared, &BTreeSet::new())
-    }
-
-    /// Like [`State::sharing`], without decoding the rows whose IDs are `skipped`.
-    pub(crate) fn sharing_except<R: Row>(&self, shared: &Shared, skipped: &BTreeSet<Id>) -> Vec<R> {
         let (first, last) = Place::shared(R::TABLE, shared);
         let keys = self.index.range(first..=last).map(|(_, key)| key.as_bytes());
-        let keys = keys.filter(|key| Id::from_key(key).is_none_or(|id| !skipped.contains(&id)));
         let has_it = |row: &R| row.index().iter().any(|key| matches!(key, IndexKey::Shared(own, _) if own == shared));
         keys.filter_map(|key| self.row::<R>(key)).filter(has_it).collect()
     }
 
     /// IDs of the rows that probably share a key, without decoding them.
-    pub(crate) fn ids_sharing(&self, table: Table, shared: &Shared) -> impl Iterator<Item = Id> + use<'_> {
+    pub(crate) fn ids_sharing(&self, table: Table, shared: &Shared) -> impl DoubleEndedIterator<Item = Id> + use<'_> {
         let (first, last) = Place::shared(table, shared);
         self.index.range(first..=last).filter_map(|(_, key)| Id::from_key(key.as_bytes()))
     }

@@ -187,6 +187,8 @@ tables! {
     OfflineGrant = 63: rows::OfflineGrant,
     /// Keys that sign users in to servers.
     ServerKey = 64: rows::ServerKey,
+    /// The name register.
+    Holder = 65: rows::Holder,
 }
 
 /// A secondary index key of a row.
@@ -212,8 +214,10 @@ pub enum Shared {
     /// Owner of a device, group of a connector or delegation, target of an enrolment secret, or user and device of a
     /// login.
     Owner(Id),
-    /// An object that a policy, delegation, web application or portal token refers to.
+    /// An object that the row refers to.
     Named(Id),
+    /// A user whom a list has only where policies take access away from it.
+    Namesake(Id),
     /// Kind and name, ignoring case, of an object that a policy waits for.
     Awaited(String, String),
     /// A key of a login's session at its OpenID provider.
@@ -241,6 +245,11 @@ impl Shared {
     /// A name that a policy waits for.
     pub fn awaited(kind: &str, name: &str) -> Self {
         Self::Awaited(kind.to_owned(), folded(name))
+    }
+
+    /// A name in a file, with or without its directory. Names that contain `/` can share it.
+    pub fn written(kind: &str, name: &str) -> Self {
+        Self::awaited(kind, name.rsplit_once('/').map_or(name, |(_, last)| last))
     }
 }
 

@@ -141,6 +141,8 @@ fn phrase(action: &str, target: &str) -> Option<&'static str> {
         "made.revoke" => "revoke the credentials created by {}",
         "mode.confirm" => "confirm enforcement for {}",
         "mode.put" => "set the mode of {}",
+        "name.different" => "settle {} as different from the earlier holders",
+        "name.same" => "settle {} as the same as the earlier holder",
         "passkey.add" => "add a passkey",
         "passkey.remove" => "remove a passkey",
         "password.change" => "change their password",

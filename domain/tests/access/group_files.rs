@@ -205,9 +205,9 @@ fn a_rollback_removes_the_namesake_of_a_deleted_member() {
 fn a_file_does_not_admit_the_successor_of_a_removed_administrator() {
     let start = [AddUser("ann", "sales", false), AddUser("bob", "sales", false), Role("sales", Admin), ExportGroups];
     let removal = [Regroup("local/ann", "sales", false), DeleteLocalUser("local/ann"), AddUser("ann", "", false)];
-    let world = World::after(&[&start[..], &removal, &[ReapplyGroups(false), ReapplyGroups(false)]].concat());
+    let world = World::after(&[&start[..], &removal, &[ReapplyGroups(false)]].concat());
     let admins = world.state().group_named("sales").unwrap();
-    assert!(world.refused.is_empty(), "{:?}", world.refused);
+    assert!(matches!(world.refused[..], [ReapplyGroups(_)]), "{:?}", world.refused);
     assert_eq!(Vec::from_iter(members(world.state(), &admins).into_values()), ["local/bob"]);
 }
 
@@ -219,15 +219,6 @@ fn a_file_means_the_member_who_had_a_name_however_often_they_are_renamed() {
     assert!(world.refused.is_empty() && world.violations.is_empty(), "{:?} {:?}", world.refused, world.violations);
     let group = world.state().group_named("sales").unwrap();
     assert_eq!(Vec::from_iter(members(world.state(), &group).into_values()), ["local/kim"]);
-}
-
-#[test]
-fn a_successor_is_denied_until_they_are_removed_from_the_group() {
-    let denied = [AddUser("ann", "temps", false), Step::Apply(Deny("one", Target::Group("temps")))];
-    let steps = [&denied[..], &[DeleteLocalUser("local/ann"), AddUser("ann", "", false)]].concat();
-    let before = World::after(&steps).replica.state;
-    let after = World::after(&[&steps[..], &[Regroup("local/ann", "temps", false)]].concat()).replica.state;
-    assert_eq!(crate::effects::between(&before, &after), [policy::effects::Target::Application("crm".into())]);
 }
 
 #[test]

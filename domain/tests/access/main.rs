@@ -17,10 +17,10 @@ mod history;
 mod leads;
 mod lifecycle;
 mod model;
+mod names;
 mod phones;
 mod restores;
 mod scopes;
-mod spellings;
 mod steps;
 mod world;
 

@@ -66,7 +66,7 @@ impl Restores {
 }
 
 /// The restored state, after its owner has ended the quarantine without repeating anything.
-fn released(saved: &State, beyond: &Beyond, now_ms: u64) -> State {
+pub fn released(saved: &State, beyond: &Beyond, now_ms: u64) -> State {
     let (mut state, node) = (saved.clone(), NODE + 100);
     let begin = BeginEpoch {
         cluster_id: testing::CLUSTER_ID,

@@ -214,7 +214,7 @@ pub struct Unresolved {
     /// The name that does not resolve.
     pub name: String,
     /// `not_found`: nothing has this name yet; the policy will apply to the first object that does. `deleted`: the
-    /// policy refers to a deleted object, not to a new one with the same name. `renamed`: the policy refers to the
+    /// policy refers to a deleted holder of the name. `renamed`: the policy refers to the
     /// object that used to have this name, not to the one that has it now.
     pub why: String,
     /// An existing name that is similar.
@@ -229,8 +229,7 @@ pub struct RevisionView {
     pub revision: u64,
     /// When it was made: cluster time in milliseconds.
     pub time_ms: u64,
-    /// Kind of actor: `token`, `user`, or `directory` if it renamed, created or deleted a user or group named in
-    /// policies.
+    /// Kind of actor: `token`, `user`, or `directory` if it pushed a user or group that a policy was waiting for.
     pub actor: String,
     /// Name of the token, user or directory.
     pub actor_name: String,

@@ -98,6 +98,7 @@ kinds! {
     LoginsUnconfirmed = "logins_unconfirmed", Cluster, Visible;
     MachineCloned = "machine_cloned", Machine, Visible;
     MachineNotReady = "machine_not_ready", Machine, Masked;
+    NameUnsettled = "name_unsettled", Cluster, Visible;
     NoLeader = "no_leader", Cluster, Visible;
     PhonesUnserved = "phones_unserved", Portal, Visible;
     PolicyTestFails = "policy_test_fails", Policy, Visible;

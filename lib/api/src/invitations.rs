@@ -21,6 +21,9 @@ pub struct UserImport {
     /// How to read these columns, instead of going by their titles.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub columns: Vec<ImportColumn>,
+    /// What the new users are to earlier holders of their names. By default they inherit those holders' restrictions, and no access.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub settle: Option<crate::names::Settlement>,
     /// Return all links, even if mail is configured.
     pub no_mail: bool,
     /// Only return a preview.
@@ -59,6 +62,9 @@ pub struct Invitations {
     pub problems: Vec<String>,
     /// Side effects, such as new groups and ignored columns.
     pub notes: Vec<String>,
+    /// The number of new users who inherit from an earlier holder of their name. `notes` says what.
+    #[serde(default)]
+    pub unsettled: usize,
     /// How each column of a table was read.
     #[serde(default)]
     pub columns: Vec<ImportColumn>,

@@ -34,6 +34,7 @@ pub mod health;
 pub mod import_columns;
 pub mod invitations;
 pub mod machines;
+pub mod names;
 mod object_forms;
 pub mod past;
 pub mod people;

@@ -172,6 +172,9 @@ pub struct NewUser {
     /// Send no mail, even if a mail server is configured.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_mail: bool,
+    /// What the user is to an earlier holder of the name. By default they inherit that one's restrictions, and no access.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settle: Option<crate::names::Settlement>,
 }
 
 /// A local user to reset.
@@ -255,6 +258,12 @@ pub struct Invited {
     pub mail_to: Option<String>,
     /// Expiry: cluster time in milliseconds.
     pub expires_ms: u64,
+    /// The user is disabled, so the link is not mailed, and works only once they are enabled.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub disabled: bool,
+    /// If the user inherits from an earlier holder of the name: the name to settle.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unsettled: Option<String>,
     /// Side effects and next steps, such as a group that was created.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,

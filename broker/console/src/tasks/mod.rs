@@ -218,11 +218,13 @@ impl Request {
     fn invitation(&self, name: &str, invited: Invited) -> ShownOnce {
         let life = span(invited.expires_ms.saturating_sub(self.visitor.ask.context.cluster.now_ms()));
         let frame = self.frame(&match &invited.mail_to {
+            _ if invited.disabled => format!("{name} is disabled, so this link does not work yet"),
             Some(address) => format!("This link is being mailed to {address}, and is valid for {life}"),
             None => format!("Send this link to {name} within {life}"),
         });
         let texts = vec![("Invitation link", invited.invitation)];
-        ShownOnce { notes: invited.notes, ..ShownOnce::new(frame, texts) }
+        let settle_at = invited.unsettled.map(|name| crate::names::page_of(&name, "user"));
+        ShownOnce { notes: invited.notes, settle_at, ..ShownOnce::new(frame, texts) }
     }
 
     async fn end_date(&self) -> Outcome {

@@ -41,22 +41,22 @@ fn deleted(state: &State, delegation: &Delegation, lead: &Reference) -> String {
 
 /// Warns if somebody else has the name under which a lead is listed.
 fn renamed(state: &State, delegation: &Delegation, lead: &Reference) -> Option<String> {
-    let holder = match lead.kind.as_str() {
-        "User" => state.user_named(&lead.name).ok()?.id,
-        _ => Some(state.group_id_named(&lead.name).ok()?),
-    };
-    (holder != lead.id && is_there(state, lead)).then(|| {
-        let (written, current) = (&lead.name, name_now(state, lead));
+    let kind = lead.holder_kind()?;
+    let holder = state.living_holder(kind, &lead.name)?;
+    (Some(holder) != lead.id && is_there(state, lead)).then(|| {
+        let (written, current, other) = (&lead.name, name_now(state, lead), state.exact_name(kind, holder));
         format!(
-            "delegation `{}`: `{written}` still means the lead who is now called `{current}`: to replace them, list \
-             both names once, then remove `{current}`",
+            "delegation `{}`: `{written}` still means the lead who is now called `{current}`: for its new holder, write `{other}`",
             delegation.name
         )
     })
 }
 
 fn cure(delegation: &Delegation) -> String {
-    format!("remove the entry with `selvedge delegation set {}`, then name any replacement", delegation.name)
+    format!(
+        "name the leads with `selvedge delegation set {}`, or settle a successor with `selvedge name settle`",
+        delegation.name
+    )
 }
 
 fn voided_invitation(before: &State, after: &State, account: &Account) -> Option<String> {

@@ -12,6 +12,7 @@ mod identities;
 mod jobs;
 pub mod join_rules;
 pub mod machines;
+mod names;
 mod network;
 mod outages;
 mod own;
@@ -141,6 +142,7 @@ pub(crate) fn of_cluster(context: &JobsContext, state: &Applied, status: &Status
     let builds = builds::examine(context, state, status);
     findings.extend(builds.findings);
     findings.extend(policies(state));
+    findings.extend(names::findings(state));
     findings.extend(selvedge_broker_scim::sync::health::findings(&context.scim, state));
     findings.extend(crate::updates::findings(state));
     findings.extend(crate::updates::stalls(state, status.now_ms));

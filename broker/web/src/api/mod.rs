@@ -127,6 +127,8 @@ pub fn routes() -> Vec<Described> {
         entry(Manage, routes!(accounts::delete)),
         for_leads(entry(Read, routes!(people::groups))),
         entry(Own, routes!(people::set_role)),
+        entry(Read, routes!(people::names::list)),
+        entry(Manage, routes!(people::names::settle)),
         entry(ListKeys, routes!(made::list)),
         entry(Enrol, routes!(made::revoke)),
         entry(Enrol, routes!(made::adopt)),

@@ -26,7 +26,7 @@ pub enum Command {
         #[arg(required_unless_present = "members_of")]
         name: Vec<String>,
         /// Invite the members of this group who cannot sign in yet and have no valid invitation
-        #[arg(long, value_name = "GROUP", conflicts_with_all = ["name", "group", "display_name", "expires", "owner"])]
+        #[arg(long, value_name = "GROUP", conflicts_with_all = ["name", "group", "display_name", "expires", "owner", "same", "different"])]
         members_of: Option<String>,
         /// A group, which is created if it is missing; may be repeated
         #[arg(long, value_delimiter = ',')]
@@ -37,6 +37,8 @@ pub enum Command {
         /// End date: the last day in UTC (2030-03-31), or a time (2030-03-31T18:00:00+02:00)
         #[arg(long, value_name = "DATE")]
         expires: Option<String>,
+        #[command(flatten)]
+        earlier_holder: super::name::Answer,
         #[command(flatten)]
         invitation: Invitation,
     },
@@ -117,7 +119,8 @@ pub struct Invitation {
 
 pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Create { name, members_of, group, display_name, expires, invitation } => {
+        Command::Create { name, members_of, group, display_name, expires, earlier_holder, invitation } => {
+            let settle = earlier_holder.settlement();
             let Invitation { owner, life, no_mail } = invitation;
             let delivery = Delivery { dry_run: false, links: None, no_mail, life };
             if members_of.is_some() {
@@ -131,7 +134,7 @@ pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<Exi
                     expires.is_none(),
                     "`--expires` needs a single user: import a table with the column `End date`"
                 );
-                let users = UserImport { list: user_name, groups: group, ..UserImport::default() };
+                let users = UserImport { list: user_name, groups: group, settle, ..UserImport::default() };
                 return invitations::import(users, delivery, global).await;
             }
             let body = NewUser {
@@ -142,6 +145,7 @@ pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<Exi
                 owner,
                 life_s: Some(life.as_secs()),
                 no_mail,
+                settle,
             };
             invite("add", body, global).await
         }
@@ -218,12 +222,18 @@ async fn invite(action: &str, body: impl Serialize, global: &Global) -> anyhow::
     let answer: Verbatim<Invited> =
         crate::command::client(global)?.change(Method::POST, &path, &body, Wait::Committed).await?;
     say_notes(&answer.notes);
+    if let Some(name) = &answer.unsettled {
+        say_notes(&[format!("to say whether they are the same person, run `selvedge name settle '{name}'`")]);
+    }
     if output::is_json() {
         output::json(&answer)?;
     } else {
         let until = output::moment(answer.expires_ms);
         let what = match &answer.mail_to {
             Some(address) => format!("This link is being mailed to {}", output::cell(address)),
+            None if answer.disabled => {
+                "The user is disabled, and gets no mail. Once that is lifted, send them this link".to_owned()
+            }
             None => "Send them this link".to_owned(),
         };
         output::line(format_args!("{what}. It works once, until {until}, and is not shown again:"))?;

@@ -37,6 +37,8 @@ pub enum Command {
         #[arg(long, value_name = "TITLE=MEANING")]
         column: Vec<ImportColumn>,
         #[command(flatten)]
+        earlier_holder: super::name::Answer,
+        #[command(flatten)]
         delivery: Delivery,
     },
     /// Replace the invitations of users who have not accepted
@@ -74,9 +76,15 @@ pub struct Delivery {
 
 pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Import { file, group, column, delivery } => {
+        Command::Import { file, group, column, earlier_holder, delivery } => {
+            let settle = earlier_holder.settlement();
             let list = read(&file).with_context(|| format!("cannot read `{}`", file.display()))?;
-            import(UserImport { list, groups: group, columns: column, ..UserImport::default() }, delivery, global).await
+            import(
+                UserImport { list, groups: group, columns: column, settle, ..UserImport::default() },
+                delivery,
+                global,
+            )
+            .await
         }
         Command::Resend { names, all, unsent, delivery } => {
             resend(UserResend { users: names, all, unsent, ..UserResend::default() }, delivery, global).await
@@ -229,6 +237,13 @@ fn say_notes(answer: &Invitations) {
         if messages.len() > SHOWN_MAX {
             warn(format_args!("{label}: {} more, which `--json` lists", messages.len() - SHOWN_MAX));
         }
+    }
+    if answer.unsettled > 0 {
+        let cure = match answer.position {
+            Some(_) => "see `selvedge name list`",
+            None => "to settle them all, add `--same` or `--different`",
+        };
+        warn(format_args!("note: {} with the name of an earlier user: {cure}", users(answer.unsettled)));
     }
 }
 

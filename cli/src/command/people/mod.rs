@@ -11,6 +11,7 @@ pub mod invitations;
 pub mod keys;
 pub mod login;
 pub mod made;
+pub mod name;
 pub mod portal_token;
 pub mod request;
 pub mod user;

@@ -143,20 +143,20 @@ pub(crate) fn warn_unresolved(one: &Unresolved) {
         _ if policy.is_empty() => {
             warn(format_args!("group `{group}` lists User `{name}`, who does not exist yet{similar}"))
         }
-        "deleted" if kind == "Workload" => warn(format_args!(
-            "policy `{policy}` refers to Workload `{name}`, which was deleted; it will not apply to a new Workload of \
-             that name (for the new one, run `selvedge policy delete \"{policy}\"` and apply the policy again)"
+        "deleted" if kind == "Group" => warn(format_args!(
+            "policy `{policy}` refers to Group `{name}`, which was deleted; it will apply to the group again if the same \
+             directory pushes it, or if you create it where it was"
         )),
         "deleted" => warn(format_args!(
-            "policy `{policy}` refers to {kind} `{name}`, which was deleted; it will not apply to a new {kind} of \
-             that name (for the new one, write `directory/{name}`)"
+            "policy `{policy}` refers to {kind} `{name}`, which was deleted; a new {kind} of that name inherits its \
+             restrictions, but no access (see `selvedge name settle`)"
         )),
         _ if kind == "Posture" => warn(format_args!(
             "policy `{policy}` requires posture profile `{name}`, which does not exist: no device satisfies it{similar}"
         )),
         "renamed" => warn(format_args!(
             "policy `{policy}` refers to the {kind} that was called `{name}` before it was renamed, not to the \
-             current one (for the current one, write `directory/{name}`)"
+             current one (see `selvedge name show '{name}'`)"
         )),
         _ => warn(format_args!(
             "policy `{policy}` refers to {kind} `{name}`, which does not exist yet; it will apply once it does{similar}"

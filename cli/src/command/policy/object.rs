@@ -35,7 +35,15 @@ impl Change {
         request.objects.iter_mut().filter_map(Object::delegated_to_mut).for_each(String::clear);
         let body = ApplyRequest { reason: self.reason, dry_run: self.dry_run, ..request };
         tell(
-            client.change_with(Method::POST, "/api/v1/apply", &[super::effects::query()], &body, self.wait).await?,
+            client
+                .change_with(
+                    Method::POST,
+                    "/api/v1/apply",
+                    &[super::effects::query(), current_names()],
+                    &body,
+                    self.wait,
+                )
+                .await?,
             self.dry_run,
         )
     }
@@ -55,6 +63,11 @@ impl Delete {
         let request = ApplyRequest { deletes: vec![Key { kind, name: self.name }], ..ApplyRequest::default() };
         self.change.apply(&crate::command::client(global)?, request).await
     }
+}
+
+/// Makes a name in an option mean whoever is called that now.
+pub(crate) fn current_names() -> (&'static str, String) {
+    ("current_names", true.to_string())
 }
 
 pub(crate) async fn list(client: &Client, kind: Kind) -> anyhow::Result<ObjectList> {

@@ -59,6 +59,14 @@ events! {
         table: String = table(r.table) => "Its kind, such as `user`, `group` or `segment`; `other` for some kinds.",
         id: SetId, name: String,
     }
+    /// An administrator settled or freed a name of this user, group or workload.
+    "holder.put" HolderPut(r: rows::Holder) {
+        id: SetId => "The earlier holder.",
+        kind: String = r.kind().as_str() => "`User`, `Group` or `Workload`.",
+        former_names: Vec<String> = texts(&r.names) => "The names that they have given up, and that still mean them.",
+        same_as: Vec<Id> = same_as(r) => "The holders who are the same.",
+        different_from: Vec<Id> = r.different.as_slice() => "Later holders who are somebody else.",
+    }
     /// A directory was created or changed.
     "directory.put" DirectoryPut(r: rows::Directory) {
         id: SetId, name: String, generation: u64,
@@ -483,9 +491,9 @@ fields! {
     /// An object that a policy names.
     EventReference(r: rows::Reference) {
         kind: String => "Cedar entity type, such as `Group`.",
-        id: Option<Id> => "Null while no object has the name.",
+        id: Option<Id> => "Null until somebody has the name. The object may have been deleted.",
         name: String,
-        namesakes: Vec<Id> => "Other objects of that name, which a deny rule covers too.",
+        namesakes: Vec<Id> => "Other holders of that name, which a deny rule covers too. Those who took it over in the same directory may be left out.",
     }
 }
 
@@ -515,6 +523,10 @@ fn names(references: &[rows::Reference]) -> Vec<String> {
 
 fn end_dates(users: &[rows::Reference]) -> BTreeMap<String, String> {
     users.iter().filter(|it| it.expires_ms != 0).map(|it| (it.name.clone(), end_date::text(it.expires_ms))).collect()
+}
+
+fn same_as(holder: &rows::Holder) -> Vec<Id> {
+    holder.predecessors.iter().filter(|link| link.by() == rows::Succession::Same).map(|link| link.id).collect()
 }
 
 fn known(ids: &[Id]) -> Vec<Option<Id>> {

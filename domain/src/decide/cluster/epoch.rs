@@ -52,6 +52,8 @@ pub struct Beyond {
     pub barred: Vec<Disabled>,
     /// Users whom the state lacks, and who were disabled or got an end date.
     pub bars: Vec<Bar>,
+    /// The names that users and groups have had.
+    pub holdings: Vec<crate::decide::Holding>,
     /// Groups and applications that an administrator disabled.
     pub disabled_objects: Vec<Id>,
     /// Phone access that was narrowed, or whose key was replaced.
@@ -214,6 +216,7 @@ fn apply_beyond(draft: &mut Draft, beyond: &Beyond) {
         }
         bar::set(draft, *subject, true);
     }
+    crate::decide::register::restore::replay(draft, &beyond.holdings);
     beyond.bars.iter().for_each(|later| bar::restore(draft, later));
     let mut left: BTreeMap<Id, BTreeSet<Id>> = BTreeMap::new();
     beyond.left.iter().for_each(|(group, users)| left.entry(*group).or_default().extend(users));

@@ -7,14 +7,13 @@
 use super::join_rule;
 use crate::command::{Rejected, RejectedCode, Subject};
 use crate::decide::people::{access, login};
-use crate::decide::policy::reference;
+use crate::decide::register;
 use crate::decide::{Draft, invalid};
 use crate::enrolled::Enrolled;
 use crate::event::{Deleted, Event};
 use crate::id::Id;
 use crate::permission::Permission;
-use crate::policy::Effects;
-use crate::rows::{Connector, EnrolKey, Login, Placement, Policy};
+use crate::rows::{Connector, EnrolKey, HolderKind, Login, Placement};
 use crate::state::{IndexKey, Shared, State};
 
 pub(crate) fn delete(draft: &mut Draft, subject: Option<Subject>) -> Result<(), Rejected> {
@@ -34,12 +33,13 @@ pub(crate) fn delete(draft: &mut Draft, subject: Option<Subject>) -> Result<(), 
             login::end(draft, &row);
         }
     }
+    if let Subject::Workload(_) = subject {
+        register::give_up(draft, HolderKind::Workload, id, None);
+    }
     draft.emit(Event::Deleted(Deleted { table: subject.table() as u32, id: Some(id), name: name.clone() }));
     if let Subject::Workload(_) = subject {
         check_has_no_addresses(draft.state, &name)?;
         join_rule::check_has_no_rule(draft.state, id, &name)?;
-        check_policies(draft.state, id, &name)?;
-        reference::deleted(draft, "Workload", id, None, &name);
     }
     Ok(())
 }
@@ -68,21 +68,6 @@ fn check_has_no_addresses(state: &State, name: &str) -> Result<(), Rejected> {
         ))),
         None => Ok(()),
     }
-}
-
-/// A reference that both grants and removes access can neither pass to a later workload nor stay behind.
-fn check_policies(state: &State, id: Id, name: &str) -> Result<(), Rejected> {
-    for policy in state.sharing::<Policy>(&Shared::Named(id)) {
-        let mut places = (0..policy.references.len()).filter(|at| policy.references[*at].id == Some(id));
-        let effects = Effects::of(&policy.template);
-        if places.any(|at| !effects.excludes(at) && !effects.admits(at)) {
-            return Err(in_use(format!(
-                "policy `{}` may both allow and deny workload `{name}`: remove the workload from it first",
-                policy.name
-            )));
-        }
-    }
-    Ok(())
 }
 
 fn in_use(message: String) -> Rejected {

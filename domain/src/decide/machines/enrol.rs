@@ -4,7 +4,7 @@ use super::{retire, site};
 use crate::command::{ActorKind, CertificateIssued, CreateEnrolKey, Enrol, Rejected, RejectedCode, Subject};
 use crate::credential::CredentialKind;
 use crate::decide::people::{login, maker};
-use crate::decide::policy::reference;
+use crate::decide::register;
 use crate::decide::{Draft, check_device_name, check_name, check_secret, check_sha256, forbidden, invalid, not_found};
 use crate::enrolled::Home;
 use crate::event::Event;
@@ -13,7 +13,7 @@ use crate::limits::{CODE_DAYS_MAX, CODE_USES_MAX, Limit};
 use crate::permission::Permission;
 use crate::rows::{
     AdminRole, Agent, AuthorityStanding, Broker, BrokerRole, Certificate, Connector, Device, EnrolKey, EnrolKind,
-    Enrolment, Gateway, Portal, PortalGroup, User, Workload,
+    Enrolment, Gateway, HolderKind, Portal, PortalGroup, User, Workload,
 };
 use crate::state::{IndexKey, Table};
 
@@ -74,7 +74,7 @@ pub(crate) fn create_key(draft: &mut Draft, create: &CreateEnrolKey) -> Result<(
                 Some(workload) => Some(workload.id()),
                 None => {
                     let id = site::create_workload(draft, &create.target);
-                    reference::appeared(draft, "Workload", None, &create.target);
+                    register::arrive(draft, HolderKind::Workload, id, None);
                     Some(id)
                 }
             }

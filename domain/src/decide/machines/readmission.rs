@@ -8,13 +8,13 @@ use std::net::IpAddr;
 use super::enrol;
 use crate::command::{CertificateIssued, Readmit, Rejected, RejectedCode, RequestReadmission, Subject};
 use crate::decide::people::access;
-use crate::decide::policy::reference;
+use crate::decide::register;
 use crate::decide::{Draft, check_name, check_sha256, invalid, not_found};
 use crate::enrolled::Enrolled;
 use crate::event::Event;
 use crate::id::Id;
 use crate::permission::Permission;
-use crate::rows::{Agent, Certificate, Connector, Device, Gateway, LostIds, Portal, Readmission, Workload};
+use crate::rows::{Agent, Certificate, Connector, Device, Gateway, HolderKind, LostIds, Portal, Readmission, Workload};
 use crate::state::{IndexKey, State, Table};
 
 /// Most requests in the state: a leaked CA key can make any number.
@@ -171,7 +171,7 @@ fn recreate(draft: &mut Draft, subject: Subject, request: &RequestReadmission, t
     };
     draft.emit(event);
     if let Subject::Workload(_) = subject {
-        reference::appeared(draft, "Workload", None, target);
+        register::arrive(draft, HolderKind::Workload, id, None);
     }
     mark_known(draft, id);
     Ok(())

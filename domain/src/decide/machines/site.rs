@@ -6,12 +6,12 @@ use ipnet::IpNet;
 
 use crate::command::{Rejected, RejectedCode};
 use crate::decide::policy::apply::put_row;
-use crate::decide::policy::reference;
+use crate::decide::register;
 use crate::decide::{Draft, invalid, not_found};
 use crate::event::Event;
 use crate::id::Id;
 use crate::limits::Limit;
-use crate::rows::{Agent, Gateway, Placement, Site, Workload};
+use crate::rows::{Agent, Gateway, HolderKind, Placement, Site, Workload};
 use crate::segment::parse_network;
 use crate::spec;
 use crate::state::{IndexKey, Shared, State};
@@ -45,8 +45,7 @@ pub(crate) fn workload_named(draft: &mut Draft, name: &str) -> Id {
         return known.id();
     }
     let id = create_workload(draft, name);
-    let waiting = reference::awaiting(draft, "Workload", None, name);
-    waiting.into_iter().for_each(|policy| draft.emit(Event::PolicyPut(policy)));
+    register::arrive_in_transaction(draft, HolderKind::Workload, id, None);
     id
 }
 

@@ -26,7 +26,7 @@ fn invite(secret: &str, is_owner: Option<bool>) -> Invite {
 fn add(name: &str, groups: &[&str], is_owner: bool) -> Body {
     let groups = groups.iter().map(|&group| group.to_owned()).collect();
     let invite = invite(name, Some(is_owner));
-    Body::AddUser(AddUser { user_name: name.to_owned(), display_name: String::new(), groups, invite, expires_ms: 0 })
+    Body::AddUser(AddUser { user_name: name.to_owned(), groups, invite, ..AddUser::default() })
 }
 
 fn accept(secret: &str) -> Body {

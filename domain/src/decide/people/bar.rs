@@ -3,13 +3,13 @@
 //! **Invariant:** only an administrator lifts a bar: not a directory that deletes and pushes the user again.
 //! **Invariant:** nobody enables an administrator who outranks them, or whom somebody who outranks them has disabled.
 
-use crate::command::{ActorKind, Disable, Disabled, Rejected};
+use crate::command::{ActorKind, Disable, Disabled, Rejected, SetEndDate};
 use crate::decide::policy::approval;
-use crate::decide::{Draft, invalid, not_found};
+use crate::decide::{Draft, invalid, not_found, register};
 use crate::event::{Deleted, Event};
 use crate::id::Id;
 use crate::permission::Permission;
-use crate::rows::{AdminRole, Bar, Device, Directory, User};
+use crate::rows::{AdminRole, Bar, Device, Directory, HolderKind, User};
 use crate::state::{IndexKey, Shared, State, Table};
 
 pub(crate) fn disable(draft: &mut Draft, disable: &Disable) -> Result<(), Rejected> {
@@ -101,6 +101,7 @@ pub(crate) fn keep(draft: &mut Draft, user: &User, id: Id) {
     if is_only_date && expires_ms == 0 {
         return;
     }
+    register::note(draft, HolderKind::User, user.id());
     let is_same = |bar: &Bar| {
         (&bar.user_name, &bar.external_id, bar.disabled_by) == (&user.user_name, &user.external_id, user.disabled_by)
             && (bar.expires_ms, bar.is_only_date) == (expires_ms, is_only_date)
@@ -149,6 +150,47 @@ pub(crate) fn inherit(state: &State, user: &mut User) {
     }
 }
 
+/// Gives two users who are the same each other's disabling and end date. The first may have been deleted.
+pub(crate) fn share(draft: &mut Draft, earlier: Id, later: Id) -> Result<(), Rejected> {
+    for (from, to) in [(earlier, later), (later, earlier)] {
+        let Some(old) = draft.state.by_id::<User>(to) else { continue };
+        need_roles_of(draft, &old)?;
+        let living = draft.state.by_id::<User>(from).map(|user| (user.disabled, user.disabled_by(), user.expires_ms));
+        let deleted =
+            || draft.state.by_id::<Bar>(from).map(|bar| (!bar.is_only_date, bar.disabled_by(), bar.expires_ms));
+        let Some((disabled, disabled_by, expires_ms)) = living.or_else(deleted) else { continue };
+        let mut user = old.clone();
+        if crate::end_date::is_later(user.expires_ms, expires_ms) {
+            user.expires_ms = expires_ms;
+        }
+        if disabled {
+            approval::end_all(draft, to, "the user was disabled");
+            user.generation += u64::from(!user.disabled);
+            user.disabled = true;
+            user.disabled_by = highest([disabled_by, old.disabled_by()]) as i32;
+        }
+        if user != old {
+            draft.emit(Event::UserPut(user));
+        }
+    }
+    Ok(())
+}
+
+/// Lifts the disabling and the end date that a user has inherited.
+pub(crate) fn release(draft: &mut Draft, id: Id) -> Result<(), Rejected> {
+    let Some(user) = draft.state.by_id::<User>(id) else { return Ok(()) };
+    let bars = draft.state.bars_on(&user);
+    if bars.iter().any(|bar| bar.expires_ms != 0 && bar.expires_ms == user.expires_ms) {
+        super::end_date::set(draft, &SetEndDate { user: id, ..SetEndDate::default() })?;
+    }
+    if bars.iter().any(|bar| !bar.is_only_date) { enable_user(draft, id) } else { Ok(()) }
+}
+
+fn need_roles_of(draft: &Draft, user: &User) -> Result<(), Rejected> {
+    let what = || format!("changing the administrator `{}`", user.user_name);
+    draft.state.roles_of(user).try_for_each(|role| draft.need_role(role, what))
+}
+
 /// Drops the end dates that a user has inherited, once an administrator has set another.
 pub(crate) fn forget_end_dates(draft: &mut Draft, user: &User) {
     for bar in draft.state.bars_on(user) {
@@ -173,7 +215,7 @@ impl State {
         within.or_else(|| named(name).next())
     }
 
-    fn bars_on(&self, user: &User) -> Vec<Bar> {
+    pub(crate) fn bars_on(&self, user: &User) -> Vec<Bar> {
         if self.count(Table::Bar) == 0 {
             return Vec::new();
         }

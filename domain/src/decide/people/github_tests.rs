@@ -98,7 +98,7 @@ fn a_reused_name_inherits_denies_but_no_permits() {
     assert_eq!(user(&replica, &first).user_name, "ann~1");
     let reference = |name| replica.state.find::<Policy>(IndexKey::name(name)).unwrap().references.remove(0);
     assert_eq!(reference("allow").id, Some(group_id(&replica, "ops~10")));
-    assert_eq!(reference("deny").namesakes, [group_id(&replica, "ops")]);
+    assert!(replica.state.restricted(&reference("deny")).contains(&group_id(&replica, "ops")));
     assert_eq!(sign_in(&mut replica, member(1, "anna", &[])).user, first.user);
 }
 

@@ -4,12 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::claims;
 use crate::command::{ActorKind, ChangeGroup, GroupFields, Rejected, RejectedCode};
-use crate::decide::policy::reference;
-use crate::decide::{Draft, check_version, invalid, not_found};
+use crate::decide::{Draft, check_version, invalid, not_found, register};
 use crate::event::{Deleted, Event, MembersChanged};
 use crate::id::Id;
 use crate::limits::{MEMBERS_CHANGE_MAX, NAME_CHARS_MAX, SCIM_BYTES_MAX};
-use crate::rows::{AdminRole, Group, Members, User};
+use crate::rows::{AdminRole, Group, HolderKind, Members, User};
 use crate::state::{IndexKey, Table};
 
 pub(crate) fn create(draft: &mut Draft, fields: &GroupFields) -> Result<(), Rejected> {
@@ -36,19 +35,16 @@ pub(crate) fn create_in(draft: &mut Draft, directory: Id, fields: &GroupFields) 
         version: 1,
         role: AdminRole::Unspecified as i32,
         users: Vec::new(),
-        former_names: Vec::new(),
         denied_names: Vec::new(),
         disabled: false,
         is_kept: false,
-        former_users: Vec::new(),
         is_local: false,
     }));
     draft.ids.push(id);
     if !members.is_empty() {
         draft.emit(MembersChanged::event(draft.state, id, members.into_keys().collect(), Vec::new()));
     }
-    reference::appeared(draft, "Group", Some(directory), &fields.display_name);
-    extend_denies(draft, id);
+    register::arrive(draft, HolderKind::Group, id, None);
     Ok(())
 }
 
@@ -81,7 +77,6 @@ pub(crate) fn change_in(draft: &mut Draft, directory: Id, change: &ChangeGroup) 
         is_local: group.is_local && draft.actor.kind != ActorKind::Directory,
         is_kept: false,
         users: Vec::new(),
-        former_users: Vec::new(),
         ..group.clone()
     };
     if changed == group && added.is_empty() && removed.is_empty() {
@@ -89,29 +84,20 @@ pub(crate) fn change_in(draft: &mut Draft, directory: Id, change: &ChangeGroup) 
     }
     changed.version += 1;
     changed.modified_ms = draft.now_ms();
-    let is_renamed = changed.display_name != group.display_name;
-    if is_renamed || changed.external_id != group.external_id {
+    let mut old_identity = None;
+    if (&changed.display_name, &changed.external_id) != (&group.display_name, &group.external_id) {
         changed.denied_names = draft.state.denied_names(&group);
+        old_identity = draft.state.identity(HolderKind::Group, change.id);
+        register::give_up(draft, HolderKind::Group, change.id, Some((&changed.display_name, &changed.external_id)));
     }
     draft.emit(Event::GroupPut(changed));
     if !added.is_empty() || !removed.is_empty() {
         draft.emit(MembersChanged::event(draft.state, change.id, added, removed));
     }
-    if let Some(name) = change.display_name.as_ref().filter(|_| is_renamed) {
-        reference::renamed(draft, change.id, &group.display_name);
-        reference::appeared(draft, "Group", Some(directory), name);
-        extend_denies(draft, change.id);
+    if let Some(old) = &old_identity {
+        register::arrive(draft, HolderKind::Group, change.id, Some(old));
     }
     Ok(())
-}
-
-/// Updates the policies that deny a group by the name that it has in its source.
-fn extend_denies(draft: &mut Draft, id: Id) {
-    if let Some(group) = draft.state.by_id::<Group>(id)
-        && let Some(name) = group.source_name()
-    {
-        reference::appeared(draft, "Group", group.directory, name);
-    }
 }
 
 /// Users who join and users who leave. A partial change reads only the users that it names: a group may contain
@@ -141,9 +127,8 @@ pub(crate) fn delete(draft: &mut Draft, id: Id, version: Option<u64>) -> Result<
     let directory = draft.need_directory()?;
     let group = owned(draft, directory, id)?;
     check_version(version, group.version)?;
-    let name = group.display_name;
-    draft.emit(Event::Deleted(Deleted { table: Table::Group as u32, id: Some(id), name: name.clone() }));
-    reference::deleted(draft, "Group", id, Some(directory), &name);
+    register::give_up(draft, HolderKind::Group, id, None);
+    draft.emit(Event::Deleted(Deleted { table: Table::Group as u32, id: Some(id), name: group.display_name }));
     if !group.is_local {
         claims::group_deleted(draft, directory);
     }

@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 use super::local::{self, conflict};
 use super::{local_group, user};
 use crate::command::{AddUser, InviteUsers, Resend};
-use crate::decide::policy::{reference, revision};
+use crate::decide::policy::revision;
+use crate::decide::register::{self, binding, settle};
 use crate::decide::{Draft, not_found};
 use crate::limits::{INVITATIONS_MAX, INVITED_GROUPS_MAX, MEMBERS_CHANGE_MAX};
-use crate::rows::{Account, Directory, User};
+use crate::rows::{Account, Directory, HolderKind, User};
 use crate::{Permission, Rejected, RejectedCode, State};
 
 pub(crate) fn invite(draft: &mut Draft, InviteUsers { new, resent }: &InviteUsers) -> Result<(), Rejected> {
@@ -29,17 +30,21 @@ pub(crate) fn invite(draft: &mut Draft, InviteUsers { new, resent }: &InviteUser
 }
 
 fn add_all(draft: &mut Draft, directory: &Directory, new: &[AddUser]) -> Result<(), Rejected> {
-    let mut users = Vec::new();
+    let mut ids = Vec::new();
     for add in new {
         let fields = local::fields(draft.state, directory, add)?;
-        let user = user::insert_unbound(draft, directory.id(), &fields)?;
-        users.push(user);
+        let id = user::insert_unbound(draft, directory.id(), &fields)?.id();
+        register::take(draft, HolderKind::User, id, None);
+        ids.push(id);
     }
+    // Only now, so that a group or policy that waits for many of these names binds them in one write.
+    if binding::bind(draft, HolderKind::User, &ids) {
+        revision::next(draft, "");
+    }
+    settle::settle_new(draft, ids.iter().copied().zip(new.iter().map(AddUser::settlement)))?;
+    let users = Vec::from_iter(ids.iter().filter_map(|id| draft.state.by_id::<User>(*id)));
     let mut members: BTreeMap<&str, Vec<&User>> = BTreeMap::new();
-    let mut examined = reference::Examined::default();
     for (user, add) in users.iter().zip(new) {
-        // Only now, so that a group or policy that waits for many of these names binds them in one write.
-        reference::appeared_among(draft, &mut examined, "User", directory.id, &user.user_name);
         add.groups.iter().for_each(|group| members.entry(group).or_default().push(user));
     }
     at_most(members.len(), INVITED_GROUPS_MAX, "groups")?;
@@ -128,6 +133,7 @@ mod tests {
             user_name: name.clone(),
             display_name: String::new(),
             expires_ms: 0,
+            settlement: 0,
             groups: groups.iter().map(|&group| group.to_owned()).collect(),
             invite: secret(name),
         };

@@ -6,6 +6,7 @@ use super::{account, local_group, maker, sign_out, user};
 use crate::command::{
     AddUser, ChangeUser, GroupChanges, Invite, Rejected, RejectedCode, UserChange, UserFields, UserNames,
 };
+use crate::decide::register::settle;
 use crate::decide::{Draft, check_sha256, invalid, not_found};
 use crate::event::Event;
 use crate::id::Id;
@@ -20,7 +21,9 @@ pub(crate) fn add(draft: &mut Draft, add: &AddUser) -> Result<(), Rejected> {
     draft.need(Permission::Manage)?;
     let directory = directory(draft);
     let fields = fields(draft.state, &directory, add)?;
-    let user = user::insert(draft, directory.id(), &fields)?;
+    let id = user::insert(draft, directory.id(), &fields)?.id();
+    settle::settle_new(draft, [(id, add.settlement())].into_iter())?;
+    let user = draft.state.by_id::<User>(id).ok_or_else(|| not_found("user", id))?;
     local_group::regroup(draft, &user, &GroupChanges { add: add.groups.clone(), remove: Vec::new() })?;
     invite(draft, &directory, user.id(), user.generation, &add.invite)?;
     super::end_date::set_on_new(draft, user.id(), add.expires_ms)?;
@@ -202,7 +205,7 @@ pub(crate) fn invite(
         return Err(conflict(format!("users of directory `{name}` sign in with SSO; only owners can be invited")));
     }
     let row = draft.state.by_id::<User>(user).ok_or_else(|| not_found("user", user))?;
-    let is_mailed = invite.by_mail && !is_owner && draft.state.may_mail_invitation(&row);
+    let is_mailed = invite.by_mail && !is_owner && row.is_enabled() && draft.state.may_mail_invitation(&row);
     let invitation = Invitation {
         mail: i32::from(if is_mailed { MailStatus::Unsent } else { MailStatus::NotMailed }),
         queued_ms: if is_mailed { draft.now_ms() } else { 0 },

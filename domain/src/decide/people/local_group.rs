@@ -7,23 +7,19 @@
 //! administrator.
 //! **Invariant:** a group of the local directory is never pruned.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::local::{self, conflict};
-use super::successors::Successors;
 use super::{group, user_list};
 use crate::command::{ChangeGroup, GroupChanges};
 use crate::decide::policy::revision;
-use crate::decide::{Draft, check_name, invalid, not_found};
+use crate::decide::{Draft, check_name, invalid, not_found, register};
 use crate::end_date::has_passed;
 use crate::limits::{GROUP_CHANGES_MAX, GROUP_USERS_MAX};
 use crate::policy::is_there;
-use crate::rows::{AdminRole, Group, Reference, User};
+use crate::rows::{AdminRole, Group, HolderKind, Reference, User};
 use crate::state::{IndexKey, Table, Unnamed};
 use crate::{Event, Id, Rejected, RejectedCode, State, spec};
-
-/// Former members that a group remembers.
-const FORMER_USERS_MAX: usize = 1_000;
 
 /// Adds a user to groups, which are created if they are missing, and removes the user from others.
 pub(crate) fn regroup(draft: &mut Draft, user: &User, changes: &GroupChanges) -> Result<(), Rejected> {
@@ -61,12 +57,8 @@ pub(crate) fn add_new_users(draft: &mut Draft, written: &str, users: &[&User]) -
         let add = users.iter().map(|user| user.id()).collect();
         return group::change_in(draft, directory, &ChangeGroup { id: group.id(), add, ..Default::default() });
     }
-    // Each takes the place of a deleted user of the same name.
     let before = group.users.len();
-    let successors = Successors::new(draft.state, users);
-    group.users.retain(|it| !successors.follow(it) || is_there(draft.state, it));
-    let mut members: BTreeSet<_> = group.users.iter().map(|it| it.id).collect();
-    group.users.extend(users.iter().copied().filter(|user| members.insert(user.id)).map(listed));
+    add_entries(draft, &mut group, users);
     store_list(draft, group, before)
 }
 
@@ -127,26 +119,39 @@ fn set_member(draft: &mut Draft, group: Group, user: &User, joins: bool) -> Resu
     if joins {
         list.users.retain(|listed| listed.id != user.id || !has_passed(listed.expires_ms, draft.now_ms()));
     }
-    // The user takes the place of a deleted one of the same name, or leaves the denies that came with it.
-    let successor = Successors::new(draft.state, &[user]);
-    let is_predecessor = |it: &Reference| successor.follow(it) && !is_there(draft.state, it);
-    let is_listed = list.users.iter().any(|it| it.id == user.id || (!joins && successor.follow(it)));
-    if is_listed == joins {
+    if list.users.iter().any(|listed| listed.id == user.id) == joins {
         return Ok(());
     }
-    let gone = Vec::from_iter(list.users.extract_if(.., |listed| listed.id == user.id || is_predecessor(listed)));
     if joins {
-        list.former_users.retain(|it| !it.name.eq_ignore_ascii_case(&user.user_name));
-    } else if draft.state.is_privileged_group(list.id()) {
-        gone.into_iter().for_each(|entry| remember(&mut list, entry));
+        add_entries(draft, &mut list, &[user]);
+    } else {
+        list.users.retain(|listed| listed.id != user.id);
     }
-    if !joins {
-        successor.take_names(draft.state, &mut list);
-    }
-    list.users.extend(joins.then(|| listed(user)));
     store_list(draft, list, before)?;
     revision::next(draft, &format!("changed the groups of `{}`", user.user_name));
     Ok(())
+}
+
+/// Adds those of some users whom a list lacks. Each replaces the entry of a deleted user whose name they took.
+fn add_entries(draft: &mut Draft, list: &mut Group, users: &[&User]) {
+    let mut members = BTreeSet::from_iter(list.users.iter().map(|listed| listed.id));
+    let mut entries = Vec::new();
+    let mut heirs = BTreeMap::new();
+    for user in users.iter().filter(|user| members.insert(user.id)) {
+        register::note(draft, HolderKind::User, user.id());
+        let earlier = draft.state.holders(HolderKind::User, &user.user_name);
+        let predecessors = draft.state.predecessors([user.id()]).into_iter().filter(|id| earlier.contains(id));
+        heirs.extend(predecessors.map(|id| (Some(id), entries.len())));
+        entries.push(listed(user));
+    }
+    for replaced in list.users.extract_if(.., |listed| heirs.contains_key(&listed.id) && !is_there(draft.state, listed))
+    {
+        // Their other heirs stay restricted.
+        let entry = &mut entries[heirs[&replaced.id]];
+        entry.namesakes.extend(replaced.holders());
+        entry.replace_holders(|id| id);
+    }
+    list.users.extend(entries);
 }
 
 /// `before` is the number of users that it listed so far. A migrated group may exceed the limit, but cannot grow then.
@@ -170,18 +175,13 @@ fn create(draft: &mut Draft, written: &str, user: &User) -> Result<(), Rejected>
         return Err(is_pushed(name));
     }
     let local = draft.state.local_directory().filter(|local| local.id == user.directory);
-    let mut list = spec::Group { name: name.to_owned(), users: vec![user.user_name.clone()], ..Default::default() };
+    let member = draft.state.exact_name(HolderKind::User, user.id());
+    let mut list = spec::Group { name: name.to_owned(), users: vec![member], ..Default::default() };
     match local {
         Some(local) => (list.name, list.prune) = (format!("{}/{name}", local.name), Some(false)),
         None => check_name(name)?,
     }
-    user_list::put(draft, &list, Some(vec![listed(user)]), None)
-}
-
-/// Keeps a name bound to its user, although the list no longer has it.
-pub(super) fn remember(list: &mut Group, entry: Reference) {
-    list.former_users.push(entry);
-    list.former_users.drain(..list.former_users.len().saturating_sub(FORMER_USERS_MAX));
+    user_list::put(draft, &list, Some(Vec::new()), None)
 }
 
 pub(crate) fn listed(user: &User) -> Reference {

@@ -18,7 +18,7 @@ use crate::limits::{
 use crate::permission::Permission;
 use crate::policy::Principal;
 use crate::rows::{
-    Account, AdminRole, Device, Directory, Group, Login, LoginCode, PortalGroup, Row as _, Secret, User,
+    Account, AdminRole, Device, Directory, Group, HolderKind, Login, LoginCode, PortalGroup, Row as _, Secret, User,
 };
 use crate::spec::{self, Codes, Enrolling, UserAttribute};
 use crate::state::{IndexKey, Shared, State, Table};
@@ -196,8 +196,10 @@ fn create_user(draft: &mut Draft, login: &LogIn, settings: &spec::Directory) -> 
     let invited = invited.filter(|user| draft.state.is_local_user(user));
     let is_unclaimed = |user: &User| user.external_id.is_empty() && draft.state.by_id::<Account>(user.id()).is_some();
     if let Some(user) = invited.filter(is_unclaimed).filter(|_| !fields.external_id.is_empty() && !settings.is_saml()) {
+        let old = draft.state.identity(HolderKind::User, user.id());
         let user = User { external_id: fields.external_id, version: user.version + 1, ..user };
         draft.emit(Event::UserPut(user.clone()));
+        crate::decide::register::arrive(draft, HolderKind::User, user.id(), old.as_ref());
         return Ok(user);
     }
     user::insert(draft, login.directory, &fields)

@@ -4,7 +4,7 @@ pub(super) mod access;
 pub(super) mod account;
 #[cfg(test)]
 mod account_tests;
-pub(super) mod bar;
+pub(crate) mod bar;
 pub(super) mod claims;
 pub(super) mod directory;
 pub(crate) mod end_date;
@@ -31,8 +31,7 @@ mod restriction_tests;
 #[cfg(test)]
 mod role_tests;
 pub(super) mod sign_out;
-mod successors;
 pub(super) mod sync;
 mod twin;
 pub(super) mod user;
-pub(super) mod user_list;
+pub(crate) mod user_list;

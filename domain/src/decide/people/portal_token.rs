@@ -5,13 +5,13 @@
 use super::maker;
 use crate::command::{CreatePortalToken, Rejected, RejectedCode, RevokePortalToken};
 use crate::decide::machines::{enrol, site};
-use crate::decide::policy::reference;
+use crate::decide::register;
 use crate::decide::{Draft, check_name, check_sha256, forbidden, invalid, not_found};
 use crate::event::{Deleted, Event};
 use crate::id::Id;
 use crate::limits::PORTAL_TOKENS_MAX;
 use crate::permission::Permission;
-use crate::rows::{Login, PortalToken, User, WebApplication, Workload};
+use crate::rows::{HolderKind, Login, PortalToken, User, WebApplication, Workload};
 use crate::state::{IndexKey, Shared, Table};
 
 pub(crate) fn create(draft: &mut Draft, create: &CreatePortalToken) -> Result<(), Rejected> {
@@ -96,7 +96,7 @@ fn workload(draft: &mut Draft, name: &str) -> Result<(Id, u64), Rejected> {
         Some(row) => enrol::not_held(draft, row.id(), row.vouched_epoch).map(|()| (row.id(), row.generation)),
         None => {
             let id = site::create_workload(draft, name);
-            reference::appeared(draft, "Workload", None, name);
+            register::arrive(draft, HolderKind::Workload, id, None);
             Ok((id, 1))
         }
     }

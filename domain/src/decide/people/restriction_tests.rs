@@ -350,6 +350,6 @@ fn whoever_gets_the_name_of_a_user_who_was_moved_aside_gets_their_restrictions()
     let deletion = crate::Body::DeleteUser(crate::command::DeleteUser { id: old, version: None });
     for (actor, body) in [(replica.owner(), rollback), (replica.directory(), deletion)] {
         replica.done(actor, body);
-        assert_eq!(replica.state.lists_of_namesakes(&new, &[]).len(), 1);
+        assert_eq!(replica.state.inherited(new.id(), &[]).groups.len(), 1);
     }
 }

@@ -9,7 +9,7 @@ use super::{end_date, local_group, user};
 use crate::command::{GroupChanges, SetEndDate};
 use crate::decide::{Draft, not_found};
 use crate::end_date::is_later;
-use crate::rows::{Account, AdminRole, Delegation, Directory, Policy, User};
+use crate::rows::{Account, AdminRole, Delegation, Directory, Policy, Reference, User};
 use crate::state::{Shared, Table};
 use crate::{Id, Rejected, State};
 
@@ -55,7 +55,12 @@ pub(crate) fn merge(draft: &mut Draft, local: User, into: Id) -> Result<(), Reje
 
 fn check(state: &State, local: &User, twin: &User) -> Result<(), Rejected> {
     let name = &local.user_name;
-    let names_twin = |policy: &Policy| policy.references.iter().any(|it| it.id == twin.id);
+    let names_twin = |policy: &Policy| {
+        let names_local = |it: &&Reference| it.holders().any(|id| id == local.id());
+        let covers_twin = |it: &Reference| it.denies && it.holders().any(|id| id == twin.id());
+        policy.references.iter().any(|it| it.id == twin.id)
+            || (policy.deny.is_some() && policy.references.iter().filter(names_local).all(covers_twin))
+    };
     let refusal = if state.is_local_user(twin) {
         format!("`{}` is a local user too: merge into a user of a directory", twin.user_name)
     } else if state.by_id::<Account>(local.id()).is_some_and(|account| account.is_owner) {

@@ -1,13 +1,13 @@
 //! Users, as pushed by directories.
 
-use super::{account, bar, claims, user_list};
+use super::{account, bar, claims};
 use crate::command::{ActorKind, Rejected, RejectedCode, ReplaceUser, UserFields};
-use crate::decide::policy::{approval, reference};
-use crate::decide::{Draft, check_version, invalid, not_found};
+use crate::decide::policy::approval;
+use crate::decide::{Draft, check_version, invalid, not_found, register};
 use crate::event::{Deleted, Event};
 use crate::id::Id;
 use crate::limits::{NAME_CHARS_MAX, SCIM_BYTES_MAX};
-use crate::rows::User;
+use crate::rows::{HolderKind, User};
 use crate::state::{IndexKey, Table};
 
 pub(crate) fn create(draft: &mut Draft, fields: &UserFields) -> Result<(), Rejected> {
@@ -20,11 +20,11 @@ pub(crate) fn create(draft: &mut Draft, fields: &UserFields) -> Result<(), Rejec
 /// Creates a user in a directory.
 pub(crate) fn insert(draft: &mut Draft, directory: Id, fields: &UserFields) -> Result<User, Rejected> {
     let user = insert_unbound(draft, directory, fields)?;
-    reference::appeared(draft, "User", Some(directory), &fields.user_name);
+    register::arrive(draft, HolderKind::User, user.id(), None);
     Ok(user)
 }
 
-/// Creates a user. The caller must then bind the policies and groups that name them, with [`reference::appeared`].
+/// Creates a user. The caller must then tell the name register.
 pub(crate) fn insert_unbound(draft: &mut Draft, directory: Id, fields: &UserFields) -> Result<User, Rejected> {
     check(draft, directory, fields, None)?;
     let id = draft.next_id();
@@ -87,18 +87,16 @@ pub(crate) fn update(
         user.generation += 1;
     }
     let is_renamed = user.user_name != fields.user_name;
-    if is_renamed {
-        // A sync moves a leaver aside when an account is recreated, where other directories delete the user.
-        if draft.actor.kind == ActorKind::Directory {
-            // The user keeps their ID, so the bar takes that of the next event, which creates nothing.
-            bar::keep(draft, &user, draft.next_id());
-        }
-        user_list::remember_name(draft, &user);
+    // A sync moves a leaver aside when an account is recreated, where other directories delete the user.
+    if is_renamed && draft.actor.kind == ActorKind::Directory {
+        // The user keeps their ID, so the bar takes that of the next event, which creates nothing.
+        bar::keep(draft, &user, draft.next_id());
     }
-    let old_name = is_renamed.then(|| user.user_name.clone());
-    // A leaver who is moved aside leaves their tests to whoever takes the name.
-    let follows = is_renamed && fields.active;
-    let tests = if follows { reference::tests_of(draft.state, &user) } else { Vec::new() };
+    let mut old_identity = None;
+    if is_renamed || user.external_id != fields.external_id {
+        old_identity = draft.state.identity(HolderKind::User, id);
+        register::give_up(draft, HolderKind::User, id, Some((&fields.user_name, &fields.external_id)));
+    }
     let mut changed = releases || user.active != fields.active;
     user.active = fields.active;
     for (is, should) in [
@@ -115,7 +113,7 @@ pub(crate) fn update(
     if changed {
         user.version += 1;
         user.modified_ms = draft.now_ms();
-        if (&before.user_name, &before.external_id) != (&user.user_name, &user.external_id) {
+        if old_identity.is_some() {
             bar::inherit(draft.state, &mut user);
         }
         if before.is_enabled() != user.is_enabled() {
@@ -127,10 +125,8 @@ pub(crate) fn update(
     if changes_hands {
         account::void(draft, id);
     }
-    if let Some(old_name) = old_name {
-        reference::renamed(draft, id, &old_name);
-        reference::rename_in_tests(draft, id, tests);
-        reference::appeared(draft, "User", Some(directory), &fields.user_name);
+    if let Some(old) = &old_identity {
+        register::arrive(draft, HolderKind::User, id, Some(old));
     }
     Ok(())
 }
@@ -145,10 +141,8 @@ pub(crate) fn delete(draft: &mut Draft, id: Id, version: Option<u64>) -> Result<
 
 pub(crate) fn remove(draft: &mut Draft, user: User) {
     bar::keep(draft, &user, user.id());
-    user_list::remember_name(draft, &user);
-    let (id, name) = (user.id(), user.user_name);
-    draft.emit(Event::Deleted(Deleted { table: Table::User as u32, id: Some(id), name: name.clone() }));
-    reference::deleted(draft, "User", id, user.directory, &name);
+    register::give_up(draft, HolderKind::User, user.id(), None);
+    draft.emit(Event::Deleted(Deleted { table: Table::User as u32, id: user.id, name: user.user_name }));
 }
 
 fn owned(draft: &Draft, directory: Id, id: Id) -> Result<User, Rejected> {

@@ -1,23 +1,20 @@
 //! The lists of members of the groups that were created here.
-//!
-//! **Invariant:** a list admits the person who had a name when it was written, or the first who gets it; never a later
-//! person of the same name. Where a policy takes access away from the list, it takes it from that later person too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::local_group;
-use crate::command::{PolicyReference, Rejected, RejectedCode};
-use crate::decide::policy::matching::{self, AddedDirectory};
-use crate::decide::policy::reference;
+use crate::command::{Rejected, RejectedCode};
 use crate::decide::policy::rollback::Rollback;
+use crate::decide::register::{self, binding};
 use crate::decide::{Draft, check_name, invalid, not_found};
 use crate::end_date::{has_passed, is_later};
 use crate::event::{Deleted, Event, MembersChanged};
 use crate::id::Id;
 use crate::limits::GROUP_USERS_MAX;
-use crate::rows::{AdminRole, Directory, Group, LISTED, ListedUser, Members, Reference, User};
+use crate::register::Usage;
+use crate::rows::{AdminRole, Directory, Group, HolderKind, ListedUser, Members, Reference};
 use crate::spec;
-use crate::state::{IndexKey, Shared, State, Table, Unnamed, decoded};
+use crate::state::{IndexKey, Table, decoded};
 
 /// Creates or replaces a group. `restored` has its users in the revision that a rollback returns to.
 pub(crate) fn put(
@@ -32,7 +29,7 @@ pub(crate) fn put(
         then.as_ref().is_some_and(|then| then.id != old.id)
             && rollback.is_some_and(|it| it.state().group_head(old.id()).is_some())
     };
-    let old = draft.state.listed_group(&group.name).filter(|old| !is_other(old));
+    let mut old = draft.state.listed_group(&group.name).filter(|old| !is_other(old));
     let name = &group.name;
     let migrated = old.as_ref().map_or(0, |old| old.users.len());
     if group.users.len() > GROUP_USERS_MAX.max(migrated) {
@@ -43,7 +40,12 @@ pub(crate) fn put(
         Some(old) => old.clone(),
         None => empty(draft, group, then.as_ref(), restored.is_some())?,
     };
-    let mut users = listed(draft, group, restored.as_ref().unwrap_or(&row.users), &row)?;
+    let mut users = listed(draft, group, &row.users, restored.as_deref())?;
+    if let Some((old, respelt)) = old.as_mut().zip(binding::respelt(draft.state, &row.users, &users)) {
+        old.users.clone_from(&respelt);
+        row.users = respelt;
+        draft.put_unrevised(old);
+    }
     if rollback.is_some() && row.role() != AdminRole::Unspecified {
         keep_only_present(&mut users, &row.users);
     } else if restored.is_none() {
@@ -54,7 +56,7 @@ pub(crate) fn put(
         row.users = users;
     }
     let is_kept = group.prune.map(|prune| !prune);
-    let was_kept = then.map(|then| then.is_kept || row.role() != AdminRole::Unspecified);
+    let was_kept = then.as_ref().map(|then| then.is_kept || row.role() != AdminRole::Unspecified);
     row.is_kept = was_kept.or(is_kept).unwrap_or(row.is_kept);
     if name.contains('/') && !row.is_kept && rollback.is_none() {
         // Pruning would look for the bare name in the files.
@@ -71,8 +73,8 @@ pub(crate) fn put(
     let row = local_group::placed(draft.state, row)?;
     store(draft, &row);
     if old.is_none() {
-        let waiting = reference::awaiting(draft, "Group", row.directory, &row.display_name);
-        waiting.into_iter().for_each(|policy| draft.emit(Event::PolicyPut(policy)));
+        then.inspect(|then| register::replace_group(draft, then.id(), row.id(), false));
+        register::arrive_in_transaction(draft, HolderKind::Group, row.id(), None);
     }
     Ok(())
 }
@@ -143,8 +145,8 @@ fn keep_expired(users: &mut [Reference], present: &[Reference], now_ms: u64) {
 }
 
 /// Who is listed and until when, without order and spelling.
-fn memberships(users: &[Reference]) -> BTreeSet<(Result<Id, &str>, u64)> {
-    users.iter().map(|it| (it.id.ok_or(it.awaited()), it.expires_ms)).collect()
+fn memberships(users: &[Reference]) -> BTreeSet<(Result<Id, &str>, &[Id], u64)> {
+    users.iter().map(|it| (it.id.ok_or(it.name.as_str()), &it.namesakes[..], it.expires_ms)).collect()
 }
 
 /// Writes a list that has changed, and its members.
@@ -159,41 +161,43 @@ pub(crate) fn store(draft: &mut Draft, list: &Group) {
     }
 }
 
-/// Deletes a group that was created here. Policies that name it wait for a new one.
+/// Deletes a group that was created here.
 pub(crate) fn delete(draft: &mut Draft, name: &str) -> Result<(), Rejected> {
     let group = draft.state.listed_group(name).ok_or_else(|| not_found("Group", name))?;
     draft.need_role(group.role(), || format!("deleting the group `{name}`"))?;
-    let (id, name) = (group.id(), group.display_name);
-    draft.emit(Event::Deleted(Deleted { table: Table::Group as u32, id: Some(id), name: name.clone() }));
-    let bereft = reference::bereft(draft, "Group", id, group.directory.or(Some(Id::default())), &name);
-    bereft.into_iter().for_each(|policy| draft.emit(Event::PolicyPut(policy)));
+    register::give_up(draft, HolderKind::Group, group.id(), None);
+    draft.emit(Event::Deleted(Deleted { table: Table::Group as u32, id: group.id, name: group.display_name }));
     Ok(())
 }
 
-/// The users of a list. Each name stays with the person who had it in the `old` list, or among the `stored` group's former
-/// members.
-fn listed(draft: &Draft, group: &spec::Group, old: &[Reference], stored: &Group) -> Result<Vec<Reference>, Rejected> {
-    let written: Vec<PolicyReference> =
-        group.users.iter().map(|name| PolicyReference { kind: "User".to_owned(), name: name.clone() }).collect();
-    let added = AddedDirectory::ChangesNothing;
-    let mut before = matching::matched(draft.state, old, &written, added);
-    matching::match_spellings(draft.state, &stored.former_users, &[], &written, added, &mut before);
+/// The entries of a list, each user once.
+fn listed(
+    draft: &mut Draft,
+    group: &spec::Group,
+    stored: &[Reference],
+    restored: Option<&[Reference]>,
+) -> Result<Vec<Reference>, Rejected> {
+    let names = group.users.iter().map(|name| (HolderKind::User, name));
+    let resolved =
+        binding::resolve_all(draft, &format!("group `{}`", group.name), names, Usage::Both, stored, restored)?;
     let dates = super::end_date::of_members(group)?;
-    let (mut users, mut seen) = (Vec::new(), BTreeSet::new());
-    for (PolicyReference { kind, name }, before) in written.iter().zip(before) {
-        let user = reference::refer(draft.state, before, kind, name, || false).map_err(|error| {
-            invalid(match error {
-                Unnamed::Unknown => format!("group `{}`: user `{name}` not found", group.name),
-                Unnamed::Ambiguous => {
-                    let group = &group.name;
-                    format!("group `{group}`: several directories have user `{name}`: write `directory/{name}`")
-                }
-            })
-        })?;
-        if seen.insert(user.id.map_or_else(|| Err(name.to_lowercase()), Ok)) {
-            users.push(Reference { expires_ms: dates[name.as_str()], ..user });
-        } else if dates[name.as_str()] != 0 {
-            return Err(invalid(format!("group `{}`: `{name}` has an end date, and is listed twice", group.name)));
+    let mut users: Vec<Reference> = Vec::new();
+    let mut places = BTreeMap::new();
+    for user in resolved {
+        let expires_ms = dates[user.name.as_str()];
+        let at = *places.entry(user.id.ok_or_else(|| user.name.to_lowercase())).or_insert(users.len());
+        match users.get_mut(at) {
+            None => users.push(Reference { expires_ms, ..user }),
+            Some(_) if expires_ms != 0 => {
+                return Err(invalid(format!(
+                    "group `{}`: `{}` has an end date, and is listed twice",
+                    group.name, user.name
+                )));
+            }
+            Some(first) => {
+                first.namesakes.extend(user.namesakes);
+                first.replace_holders(|id| id);
+            }
         }
     }
     Ok(users)
@@ -223,87 +227,11 @@ fn update_members(draft: &mut Draft, group: &Group) -> Vec<u32> {
     removed
 }
 
-/// Before a user gives up their name: the lists remember it and the directory, by which a namesake is recognised.
-pub(crate) fn remember_name(draft: &mut Draft, user: &User) {
-    let names = reference::names_of(draft.state, user.directory, &user.user_name);
-    for mut list in lists_of(draft.state, user) {
-        for listed in list.users.iter_mut().filter(|listed| listed.id == user.id) {
-            for name in [std::mem::take(&mut listed.last_name), user.user_name.clone()] {
-                if !name.is_empty() {
-                    listed.remember(&name);
-                }
-            }
-            listed.directory = user.directory;
-            if !names.iter().any(|name| IndexKey::name(name) == IndexKey::name(&listed.name)) {
-                listed.last_name.clone_from(&user.user_name);
-            }
-        }
-        draft.emit(Event::GroupPut(list));
-    }
-}
-
-/// The groups that list a user, also with a membership that has expired.
-fn lists_of(state: &State, user: &User) -> Vec<Group> {
-    let dated = user.membership_ends.iter().map(|end| end.group);
-    let mut ids = Vec::from_iter(state.group_ids_of(user));
-    ids.extend(Vec::from_iter(dated.filter(|id| !ids.contains(id))));
-    ids.into_iter().filter_map(|id| state.by_id::<Group>(id)).filter(|group| !group.is_pushed()).collect()
-}
-
-impl State {
-    /// The lists that have a deleted or renamed user with this user's name. `own` are the groups that the user is in.
-    pub(crate) fn lists_of_namesakes(&self, user: &User, own: &[Id]) -> Vec<Id> {
-        if self.count_of::<Group>(Id::default()) == 0 && !self.is_local_user(user) {
-            return Vec::new();
-        }
-        let names = reference::names_of(self, user.directory, &user.user_name);
-        let is_own = |listed: &str| names.iter().any(|name| IndexKey::name(name) == IndexKey::name(listed));
-        let is_namesake = |listed: &Reference| {
-            listed.directory.is_none_or(|directory| Some(directory) == user.directory)
-                && listed.names().any(is_own)
-                && listed.id.is_some_and(|id| {
-                    let has_given_it_up = listed.directory.is_some() && id != user.id();
-                    has_given_it_up || self.stored(Table::User, &id.key()).is_none()
-                })
-        };
-        let lists = names
-            .iter()
-            .flat_map(|name| self.ids_sharing(Table::Group, &Shared::awaited(LISTED, name)).collect::<Vec<_>>());
-        BTreeSet::from_iter(lists)
-            .into_iter()
-            .filter(|id| {
-                !own.contains(id) && self.by_id::<Group>(*id).is_some_and(|list| list.users.iter().any(is_namesake))
-            })
-            .collect()
-    }
-}
-
-/// After a user was created or renamed: adds the user to the groups whose lists wait for the name.
-pub(crate) fn appeared(draft: &mut Draft, names: &[String]) {
-    for name in names {
-        for mut group in draft.state.sharing::<Group>(&Shared::awaited("User", name)) {
-            let mut is_changed = false;
-            for user in group.users.iter_mut().filter(|user| user.id.is_none()) {
-                if let Some(id) = reference::found(draft.state, user, || false) {
-                    (user.id, is_changed) = (Some(id), true);
-                }
-            }
-            if is_changed {
-                group.version += 1;
-                group.modified_ms = draft.now_ms();
-                draft.emit(Event::GroupPut(group.clone()));
-                update_members(draft, &group);
-            }
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Actor;
-    use crate::command::{Apply, Body, DeleteUser, GroupFields, PutDirectory, ReplaceUser, SetGroupRole};
-    use crate::rows::{AdminRole, Policy};
+    use crate::command::{Apply, Body, DeleteUser, GroupFields, ReplaceUser, SetGroupRole};
+    use crate::rows::{AdminRole, Policy, User};
     use crate::testing::{Replica, apply, user};
 
     fn group(name: &str, users: &[&str]) -> Body {
@@ -336,44 +264,9 @@ mod tests {
         replica.done(owner.clone(), group("oncall", &["anna", "demo/bob"]));
         assert_eq!(members(&replica, "oncall"), [bob], "a namesake is somebody else");
         replica.done(owner.clone(), group("oncall", &["demo/bob"]));
-        replica.done(owner.clone(), group("oncall", &["anna", "demo/bob"]));
-        assert_eq!(members(&replica, "oncall"), [bob, other], "a name that has left the list is free");
-    }
-
-    #[test]
-    fn another_spelling_does_not_admit_a_successor() {
-        let spellings = [("ann", "demo/ann"), ("demo/ann", "ann"), ("ann", "Ann"), ("Demo/Ann", "demo/ann")];
-        for (first, second) in spellings {
-            for is_created_first in [true, false] {
-                let mut replica = Replica::new();
-                let (owner, directory) = (replica.owner(), replica.directory());
-                let id = replica.user("ann");
-                replica.done(owner.clone(), group("oncall", &[first]));
-                replica.done(directory, Body::DeleteUser(DeleteUser { id, version: None }));
-                let early = is_created_first.then(|| replica.user("ann"));
-                for _ in 0..2 {
-                    replica.done(owner.clone(), group("oncall", &[second]));
-                }
-                let successor = early.unwrap_or_else(|| replica.user("ann"));
-                assert_eq!(members(&replica, "oncall"), [], "{first}, then {second}");
-                let covered = replica.state.lists_of_namesakes(&replica.state.by_id(successor).unwrap(), &[]);
-                assert!(!covered.is_empty(), "denies of the group cover the successor");
-            }
-        }
-    }
-
-    #[test]
-    fn a_deleted_member_does_not_keep_out_a_user_of_another_directory() {
-        let mut replica = Replica::new();
-        let (owner, directory) = (replica.owner(), replica.directory());
-        let id = replica.user("ann");
-        replica.done(owner.clone(), group("oncall", &["demo/ann"]));
-        replica.done(directory, Body::DeleteUser(DeleteUser { id, version: None }));
-        let put = PutDirectory { name: "partner".into(), token_sha256: vec![7; 32] };
-        let partner = Actor::directory(replica.done(owner.clone(), Body::PutDirectory(put))[0], 1);
-        let other = replica.done(partner, Body::CreateUser(user("ann")))[0];
-        replica.done(owner, group("oncall", &["ann"]));
-        assert_eq!(members(&replica, "oncall"), [other]);
+        assert_eq!(replica.refused(owner.clone(), group("oncall", &["anna", "demo/bob"])), RejectedCode::Invalid);
+        replica.done(owner, group("oncall", &[&format!("anna#{other}"), "demo/bob"]));
+        assert_eq!(members(&replica, "oncall"), [bob, other]);
     }
 
     #[test]
@@ -392,7 +285,7 @@ mod tests {
         assert_eq!((bound(&replica), revision(&replica)), (Some(id), before + 1));
         let delete = spec::Key { kind: spec::Kind::Group, name: "OnCall".to_owned() };
         replica.done(owner.clone(), Body::Apply(Apply { deletes: vec![delete.into()], ..Apply::default() }));
-        assert_eq!((bound(&replica), revision(&replica)), (None, before + 2));
+        assert_eq!((bound(&replica), revision(&replica)), (Some(id), before + 2));
         let id = replica.done(owner.clone(), group("oncall", &["ann"]))[0];
         assert_eq!(bound(&replica), Some(id));
 

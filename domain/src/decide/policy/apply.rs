@@ -1,24 +1,23 @@
 //! Applies a transaction of configuration objects: all or nothing.
 
-use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use super::delegation::{self, lead};
-use super::matching::{self, AddedDirectory};
 use super::rollback::Rollback;
 use super::{portal, publish, reference, revision};
-use crate::command::{Apply, CompiledPolicy, PolicyReference, Rejected, RejectedCode, SealedField};
+use crate::command::{Apply, CompiledPolicy, Rejected, RejectedCode, SealedField};
 use crate::decide::audit::channel;
 use crate::decide::cluster::secret;
 use crate::decide::machines::{agent, join_rule, posture, site};
 use crate::decide::people::{directory, lifetime, user_list};
+use crate::decide::register::binding;
 use crate::decide::{Draft, check_name, invalid, not_found};
 use crate::event::{Deleted, Event};
 use crate::id::Id;
 use crate::limits::{APPLY_OBJECTS_MAX, Limit, REASON_CHARS_MAX};
 use crate::name::{Host, Pattern};
-use crate::policy::is_there;
-use crate::rows::{self, Reference, Row, Transport};
+use crate::register::Usage;
+use crate::rows::{self, HolderKind, Reference, Row, Transport};
 use crate::spec::{self, HealthChecks, Key, Kind, Object};
 use crate::state::{IndexKey, State, Table, TableSnapshot};
 
@@ -61,6 +60,7 @@ pub(crate) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
     }
     // Objects are created before those that refer to them, and deleted after them.
     let rollback = change.restores.map(|number| Rollback::to(draft.state, number)).transpose()?;
+    draft.picks_living = change.picks_living && rollback.is_none();
     let before = draft.state.position();
     let policies_before = draft.state.snapshot_of(Table::Policy);
     let then = rollback.as_ref().map(|rollback| &rollback.then);
@@ -242,6 +242,7 @@ fn put(
     if !matches!(object, Object::Group(_)) {
         check_name(&name)?;
     }
+    let restored = rollback.and_then(|rollback| rollback.references(draft.state, object.key().kind, &name));
     match object {
         Object::Region(region) => {
             let (latitude, longitude) = (region.latitude, region.longitude);
@@ -282,13 +283,13 @@ fn put(
         }
         Object::Segment(segment) => {
             let row = segment_row(draft, segment)?;
+            let row = rows::Segment { owners: owners(draft, segment, restored.as_deref())?, ..row };
             super::routing::validate_check(&row)?;
             let row = delegation::mark_segment(draft, row);
             let row = |id| rows::Segment { id: Some(id), ..row };
             put_row(draft, &name, row, Event::SegmentPut, rows::Segment::id);
         }
         Object::Policy(policy) => {
-            let restored = rollback.and_then(|rollback| rollback.policy(draft.state, &name));
             let scope = lead::policy_scope(draft, policy, compiled, rollback)?;
             reference::put_policy(draft, policy, compiled, restored, scope)?;
         }
@@ -310,10 +311,7 @@ fn put(
         }
         Object::Directory(settings) => directory::put(draft, settings)?,
         Object::Posture(profile) => posture::put(draft, profile)?,
-        Object::Group(group) => {
-            let restored = rollback.and_then(|rollback| rollback.list(draft.state, &name));
-            user_list::put(draft, group, restored, rollback)?;
-        }
+        Object::Group(group) => user_list::put(draft, group, restored, rollback)?,
         Object::Site(site) => site::put_site(draft, site)?,
         Object::Workload(workload) => site::put_workload(draft, workload)?,
         Object::Software(software) => agent::put_software(draft, software)?,
@@ -322,7 +320,7 @@ fn put(
         Object::WebApplication(application) => portal::put_application(draft, application)?,
         Object::JoinRule(rule) => join_rule::put(draft, rule)?,
         Object::Channel(written) => channel::put(draft, written)?,
-        Object::Delegation(written) => delegation::put(draft, written, rollback)?,
+        Object::Delegation(written) => delegation::put(draft, written, restored.as_deref())?,
     }
     Ok(())
 }
@@ -362,6 +360,7 @@ fn check_secrets_stay(draft: &Draft, new: &Object, entered: &[SealedField]) -> R
     }
 }
 
+/// The row without its owners.
 fn segment_row(draft: &Draft, segment: &spec::Segment) -> Result<rows::Segment, Rejected> {
     let state = &draft.state;
     let segment = &spec::Segment { internet: segment.internet || segment.exit, ..segment.clone() };
@@ -422,7 +421,6 @@ fn segment_row(draft: &Draft, segment: &spec::Segment) -> Result<rows::Segment, 
         let row = state.find::<rows::SegmentGroup>(IndexKey::name(group));
         groups.push(row.ok_or_else(|| not_found("application group", group))?.id());
     }
-    let owners = owners(state, name, &segment.owners)?;
     let health_checks = HealthChecks::try_from(segment.health_checks)
         .map_err(|_| wrong("`health_checks` must be `always`, `on_access` or `never`".to_owned()))?;
     if segment.hold_s.is_some_and(|hold_s| hold_s > crate::limits::SEGMENT_HOLD_S_MAX) {
@@ -449,7 +447,7 @@ fn segment_row(draft: &Draft, segment: &spec::Segment) -> Result<rows::Segment, 
         check: segment.check.clone(),
         balance: segment.balance,
         weights: super::routing::weights(segment)?,
-        owners,
+        owners: Vec::new(),
         internet: segment.internet,
         exit: segment.exit,
         hide_destinations: segment.hide_destinations,
@@ -465,36 +463,20 @@ fn segment_row(draft: &Draft, segment: &spec::Segment) -> Result<rows::Segment, 
     })
 }
 
-/// The groups that own a segment. They stay bound to their directory, so that no other one can push owners.
-fn owners(state: &State, segment: &str, names: &[String]) -> Result<Vec<Reference>, Rejected> {
-    let old = state.find::<rows::Segment>(IndexKey::name(segment)).map(|row| row.owners).unwrap_or_default();
-    let written = |name: &String| PolicyReference { kind: "Group".to_owned(), name: name.clone() };
-    let written: Vec<PolicyReference> = names.iter().map(written).collect();
-    let before = matching::matched(state, &old, &written, AddedDirectory::BindsAfresh);
-    let directories = LazyCell::new(|| matching::Directories::of(state));
-    let owner = |(written, before): (&PolicyReference, Option<&Reference>)| {
-        // A deleted group leaves its place to one of its own directory, unless an administrator has chosen another.
-        let before = match before {
-            Some(deleted) if !is_there(state, deleted) => {
-                let is_chosen =
-                    directories.split(&written.name).0.is_some() || matching::is_created_here(state, written);
-                (!is_chosen).then(|| Reference {
-                    id: None,
-                    last_name: directories.split(deleted.awaited()).1,
-                    ..deleted.clone()
-                })
-            }
-            other => other.cloned(),
-        };
-        let owner = reference::refer(state, before.as_ref(), "Group", &written.name, || false).map_err(|_| {
-            let name = &written.name;
-            invalid(format!("segment `{segment}`: several directories have group `{name}`: write `directory/{name}`"))
-        })?;
-        let group = owner.id.and_then(|id| state.group_head(id));
-        let directory = group.map(|group| group.directory.unwrap_or_default()).or(owner.directory);
-        Ok(Reference { directory, ..owner })
-    };
-    written.iter().zip(before).map(owner).collect()
+/// The groups that own a segment.
+fn owners(
+    draft: &mut Draft,
+    segment: &spec::Segment,
+    restored: Option<&[Reference]>,
+) -> Result<Vec<Reference>, Rejected> {
+    let old = draft.state.find::<rows::Segment>(IndexKey::name(&segment.name)).unwrap_or_default();
+    let names = segment.owners.iter().map(|name| (HolderKind::Group, name));
+    let object = format!("segment `{}`", segment.name);
+    let owners = binding::resolve_all(draft, &object, names, Usage::Grants, &old.owners, restored)?;
+    if let Some(owners) = binding::respelt(draft.state, &old.owners, &owners) {
+        draft.put_unrevised(&rows::Segment { owners, ..old });
+    }
+    Ok(owners)
 }
 
 fn in_use(message: String) -> Rejected {

@@ -8,7 +8,6 @@
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
-use super::reference;
 use crate::command::{AnswerAccess, Rejected, RejectedCode, RequestAccess};
 use crate::decide::{Draft, invalid, not_found};
 use crate::event::{Deleted, Event};
@@ -226,9 +225,7 @@ impl State {
 
     /// Like [`State::owner`], without decoding the row.
     pub(crate) fn owner_id(&self, owner: &Reference) -> Option<Id> {
-        let exists = |id: &Id| self.stored(Table::Group, &id.key()).is_some();
-        // Directories change a group by deleting it and pushing it again.
-        owner.id.filter(exists).or_else(|| reference::found(self, owner, || false).filter(exists))
+        owner.id.filter(|id| self.stored(Table::Group, &id.key()).is_some())
     }
 
     /// Approvals that let a user reach segments.

@@ -9,7 +9,7 @@ use crate::command::Apply;
 use crate::decide::people::leaver;
 use crate::decide::people::local::conflict;
 use crate::decide::{Draft, invalid};
-use crate::rows::{AdminRole, DISABLED, Group, Segment};
+use crate::rows::{AdminRole, DISABLED, Group, HolderKind, Segment};
 use crate::spec::{Key, Kind};
 use crate::state::{IndexKey, Shared, Table};
 use crate::{Event, Id, Rejected, State};
@@ -26,7 +26,13 @@ pub(crate) fn check_no_copies(draft: &Draft, change: &Apply) -> Result<(), Rejec
         let former = Shared::awaited(DISABLED, &key.name);
         let renamed = match key.kind {
             Kind::Segment => state.sharing::<Segment>(&former).pop().map(|row| row.name),
-            Kind::Group => state.sharing::<Group>(&former).pop().map(|row| row.display_name),
+            Kind::Group => {
+                let holders = state.holders(HolderKind::Group, &key.name).into_iter();
+                holders
+                    .filter_map(|id| state.group_without_users(id))
+                    .find(|row| row.disabled)
+                    .map(|row| row.display_name)
+            }
             _ => None,
         };
         if let Some(name) = renamed.filter(|_| !key.name.is_empty()) {

@@ -1,15 +1,15 @@
-//! Files and revisions that were written before a rename.
+//! Files and revisions that were written before an application or application group was renamed.
 //!
 //! **Invariant:** a former name never takes its object out of a stored deny rule or a receiver's filter.
 
-use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::rename::name_of;
 use crate::command::CompiledPolicy;
 use crate::decide::people::local::conflict;
-use crate::policy::{Effects, name_now, resolve};
-use crate::rows::{Group, Receiver, Reference, Segment, SegmentGroup};
+use crate::policy::{Effects, is_there, name_now, resolve};
+use crate::register::is_same_name;
+use crate::rows::{Receiver, Reference, Segment, SegmentGroup};
 use crate::spec::{Key, Kind, Object};
 use crate::state::IndexKey;
 use crate::{Rejected, State};
@@ -27,7 +27,6 @@ pub(crate) fn updated(now: &State, then: Option<&State>, object: &Object) -> Obj
     match &mut object {
         Object::Segment(segment) => {
             segment.groups.iter_mut().for_each(|name| update(Kind::SegmentGroup, name));
-            segment.owners.iter_mut().for_each(|name| update(Kind::Group, name));
         }
         Object::WebApplication(web) => update(Kind::Segment, &mut web.segment),
         Object::Delegation(delegation) => update(Kind::SegmentGroup, &mut delegation.segment_group),
@@ -46,38 +45,39 @@ pub(crate) fn updated(now: &State, then: Option<&State>, object: &Object) -> Obj
     object
 }
 
-/// Pairs each unmatched name that takes access away with the policy's reference to an object that had this name.
-pub(crate) fn match_denied<'a>(
+/// For names in a new version of a policy: the `known` reference to an application or application group that had this name, and that
+/// the new version does not name otherwise. A name that only grants access must be the one that was written.
+pub(crate) fn renamed<'a>(
     state: &State,
     known: &'a [Reference],
     compiled: &CompiledPolicy,
     effects: &Effects,
-    matched: &mut [Option<&'a Reference>],
-) {
-    let mut taken = BTreeSet::from_iter(matched.iter().flatten().map(|it| it.id));
-    let unmatched = Vec::from_iter(known.iter().filter(|it| !taken.contains(&it.id)));
-    let by_former_name = LazyCell::new(|| {
-        let mut found: BTreeMap<_, Vec<&'a Reference>> = BTreeMap::new();
-        for reference in unmatched.iter().copied() {
-            for name in of(state, reference) {
-                found.entry((reference.kind.clone(), IndexKey::name(&name))).or_default().push(reference);
-            }
-        }
-        found
-    });
+) -> BTreeMap<usize, &'a Reference> {
+    let listed = BTreeSet::from_iter(compiled.references.iter().filter_map(|it| resolve(state, &it.kind, &it.name)));
+    let is_left = |it: &&Reference| {
+        it.holder_kind().is_none() && it.id.is_some_and(|id| !listed.contains(&id)) && is_there(state, it)
+    };
+    let mut left = Vec::from_iter(known.iter().filter(is_left).map(|it| (it, of(state, it))));
+    let mut found = BTreeMap::new();
     for (at, written) in compiled.references.iter().enumerate() {
-        if matched[at].is_some() || unmatched.is_empty() || effects.admits(at) {
+        let now = resolve(state, &written.kind, &written.name);
+        if left.is_empty() || (now.is_some() && known.iter().any(|it| it.id == now)) {
             continue;
         }
-        let key = (written.kind.clone(), IndexKey::name(state.without_local_prefix(&written.name)));
-        matched[at] = by_former_name.get(&key).into_iter().flatten().copied().find(|it| taken.insert(it.id));
+        let had_name = |(it, former): &(&Reference, Vec<String>)| {
+            it.kind == written.kind
+                && (it.name == written.name
+                    || (former.iter().any(|name| is_same_name(name, &written.name)) && !effects.admits(at)))
+        };
+        found.extend(left.iter().position(had_name).map(|place| (at, left.remove(place).0)));
     }
+    found
 }
 
 /// Returns true if a name in a policy goes on meaning an object that was renamed since. `admits` is true if the name
 /// can only grant access.
 ///
-/// **Errors** if a deny would move to another application or application group. One of a group covers both.
+/// **Errors** if a deny would move to another application or application group.
 pub(crate) fn still_means(
     state: &State,
     policy: &str,
@@ -86,10 +86,9 @@ pub(crate) fn still_means(
     renamed: &Reference,
 ) -> Result<bool, Rejected> {
     match resolve(state, &renamed.kind, written) {
-        _ if renamed.kind == "Group" => Ok(false),
-        Err(_) => Ok(true),
-        Ok(_) if admits => Ok(false),
-        Ok(_) => {
+        None => Ok(true),
+        Some(_) if admits => Ok(false),
+        Some(_) => {
             let current = name_now(state, renamed);
             Err(conflict(format!(
                 "policy `{policy}` denies `{current}`, which was called `{written}`: write `{current}`, or list both \
@@ -117,7 +116,6 @@ fn keep_later_names(state: &State, stored: &[String], listed: &mut Vec<String>) 
 
 fn of(state: &State, reference: &Reference) -> Vec<String> {
     let names = reference.id.and_then(|id| match reference.kind.as_str() {
-        "Group" => state.by_id::<Group>(id).map(|row| row.former_names),
         "Segment" => state.by_id::<Segment>(id).map(|row| row.former_names),
         "SegmentGroup" => state.by_id::<SegmentGroup>(id).map(|row| row.former_names),
         _ => None,

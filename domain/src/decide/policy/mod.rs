@@ -9,11 +9,8 @@ pub(super) mod former_names;
 #[cfg(test)]
 mod lifecycle_tests;
 pub(super) mod managed;
-pub(super) mod matching;
-mod mentions;
 #[cfg(test)]
 mod namesake_tests;
-pub(crate) mod namesakes;
 pub(super) mod portal;
 pub(super) mod publish;
 pub(crate) mod reference;

@@ -5,13 +5,13 @@
 
 use std::collections::BTreeSet;
 
-use super::mentions::Mentions;
-use super::{managed, publish, reference};
+use super::{managed, publish};
 use crate::command::Apply;
 use crate::decide::people::local::conflict;
-use crate::decide::{Draft, check_name, invalid, not_found};
-use crate::policy::{is_there, resolve};
-use crate::rows::{Group, JoinRule, Policy, Receiver, Reference, Segment, SegmentGroup, WebApplication};
+use crate::decide::{Draft, check_name, invalid, not_found, register};
+use crate::policy::GroupComparisons;
+use crate::register::{NamingObject, is_same_name};
+use crate::rows::{Group, HolderKind, JoinRule, Receiver, Reference, Segment, SegmentGroup, WebApplication};
 use crate::spec::{Edit, Key, Kind};
 use crate::state::{IndexKey, Shared, Table};
 use crate::{Event, Id, Rejected, State};
@@ -49,11 +49,11 @@ pub(crate) fn reversed(
 
 /// Makes the renames of a transaction.
 pub(crate) fn all(draft: &mut Draft, change: &Apply, reversed: &[Edit]) -> Result<(), Rejected> {
-    let mut mentions = None;
+    let mut comparisons = None;
     for edit in reversed.iter().chain(&change.edits) {
         match &edit.new_name {
             Some(new) => {
-                rename(draft, change, &mut mentions, &Key { kind: edit.kind(), name: edit.name.clone() }, new)?
+                rename(draft, change, &mut comparisons, &Key { kind: edit.kind(), name: edit.name.clone() }, new)?
             }
             None if edit.disabled.is_none() => return Err(invalid("an edit needs `new_name` or `disabled`")),
             None => {}
@@ -65,26 +65,17 @@ pub(crate) fn all(draft: &mut Draft, change: &Apply, reversed: &[Edit]) -> Resul
             && draft.state.id_of(&old).is_some()
             && draft.state.id_of(&object.key()).is_none()
         {
-            rename(draft, change, &mut mentions, &old, &object.key().name)?;
+            rename(draft, change, &mut comparisons, &old, &object.key().name)?;
         }
     }
     Ok(())
 }
 
-/// Returns true if an administrator has renamed the object of a reference, so that `written` no longer means it.
-pub(crate) fn is_renamed(state: &State, reference: &Reference, written: &str) -> bool {
-    let may_be_renamed = || {
-        matches!(reference.kind.as_str(), "Segment" | "SegmentGroup")
-            || reference.id.and_then(|id| state.by_id::<Group>(id)).is_some_and(|group| !group.former_names.is_empty())
-    };
-    is_there(state, reference) && resolve(state, &reference.kind, written).ok() != reference.id && may_be_renamed()
-}
-
-/// `mentions` is filled when the first group of a transaction is renamed.
+/// `comparisons` is filled when the first group of a transaction is renamed.
 fn rename(
     draft: &mut Draft,
     change: &Apply,
-    mentions: &mut Option<Mentions>,
+    comparisons: &mut Option<GroupComparisons>,
     old: &Key,
     new: &str,
 ) -> Result<(), Rejected> {
@@ -92,7 +83,7 @@ fn rename(
     match old.kind {
         Kind::Segment => segment(draft, &old.name, new)?,
         Kind::SegmentGroup => segment_group(draft, &old.name, new)?,
-        Kind::Group => group(draft, change, mentions, &old.name, new)?,
+        Kind::Group => group(draft, change, comparisons, &old.name, new)?,
         _ => return Err(invalid("only groups, applications and application groups can be renamed")),
     }
     if let Some(repository) = draft.state.managed_by(old) {
@@ -142,7 +133,7 @@ fn segment(draft: &mut Draft, old: &str, new: &str) -> Result<(), Rejected> {
     }
     for mut receiver in Vec::from_iter(draft.state.rows::<Receiver>()) {
         let Some(filter) = receiver.full.as_mut().and_then(|full| full.filter.as_mut()) else { continue };
-        let has = |name: &str| filter.segments.iter().any(|listed| is_same(listed, name));
+        let has = |name: &str| filter.segments.iter().any(|listed| is_same_name(listed, name));
         // The old name stays, for undelivered records and the ends of open sessions.
         if has(old) && !has(new) {
             // Otherwise repeated renames would grow the filter without limit.
@@ -168,7 +159,7 @@ fn segment_group(draft: &mut Draft, old: &str, new: &str) -> Result<(), Rejected
     draft.emit(Event::SegmentGroupPut(row));
     for mut rule in Vec::from_iter(draft.state.rows::<JoinRule>().filter(|it| it.segment_groups.contains(&id))) {
         let names = rule.spec.publish.iter_mut().flat_map(|publish| &mut publish.segment_groups);
-        names.filter(|name| is_same(name, old)).for_each(|name| new.clone_into(name));
+        names.filter(|name| is_same_name(name, old)).for_each(|name| new.clone_into(name));
         draft.emit(Event::JoinRulePut(rule));
     }
     Ok(())
@@ -177,7 +168,7 @@ fn segment_group(draft: &mut Draft, old: &str, new: &str) -> Result<(), Rejected
 fn group(
     draft: &mut Draft,
     change: &Apply,
-    mentions: &mut Option<Mentions>,
+    comparisons: &mut Option<GroupComparisons>,
     old: &str,
     new: &str,
 ) -> Result<(), Rejected> {
@@ -186,108 +177,69 @@ fn group(
         return Ok(());
     }
     draft.need_role(row.role(), || format!("renaming the group `{old}`"))?;
-    let mentions = mentions.get_or_insert_with(|| Mentions::read(draft.state));
-    let (policies, segments) = mentions.of(draft.state, &row, new);
-    check_group_name(draft.state, &row, new, &policies, &segments)?;
-    let followers = followers_of_group(draft.state, &row, new, policies, segments);
-    mentions.renamed(&row, new);
-    let (id, old_name) = (row.id(), row.display_name.clone());
-    replace_name(&mut row.display_name, &mut row.former_names, new);
-    draft.emit(Event::GroupPut(Group { version: row.version + 1, modified_ms: draft.now_ms(), ..row }));
-    followers.into_iter().for_each(|event| draft.emit(event));
-    // A file may deny the group by this name, although applying it changed nothing. A rollback undoes that file too.
-    if change.restores.is_none() {
-        let is_deny = |policy: &Policy| policy.references.iter().any(|it| it.denies && it.id == Some(id));
-        for policy in reference::with_former_name(draft.state, id, &old_name).into_iter().filter(is_deny) {
-            draft.emit(Event::PolicyPut(policy));
-        }
+    check_group_name(draft.state, &row, new, change.restores.is_some())?;
+    let comparisons = comparisons.get_or_insert_with(|| GroupComparisons::read(draft.state));
+    if let Some((name, policy)) =
+        [row.display_name.as_str(), new].into_iter().find_map(|name| Some((name, comparisons.with(name)?)))
+    {
+        return Err(conflict(format!(
+            "policy `{policy}` compares the attribute `groups` with `{name}`, so the rename would change access: \
+             make it name the group itself first"
+        )));
     }
+    let id = row.id();
+    let identity = draft.state.identity(HolderKind::Group, id);
+    // Files name the group itself, even if no rule does.
+    register::note(draft, HolderKind::Group, id);
+    register::give_up(draft, HolderKind::Group, id, Some((new, &row.external_id)));
+    new.clone_into(&mut row.display_name);
+    draft.emit(Event::GroupPut(Group { version: row.version + 1, modified_ms: draft.now_ms(), ..row }));
+    register::arrive_in_transaction(draft, HolderKind::Group, id, identity.as_ref());
     Ok(())
 }
 
-/// Rejects a name under which a group would gain or lose anything.
-fn check_group_name(
-    state: &State,
-    group: &Group,
-    new: &str,
-    policies: &[Policy],
-    segments: &[Segment],
-) -> Result<(), Rejected> {
+/// Rejects a name under which a group would gain or lose anything, unless a rollback gives it back.
+fn check_group_name(state: &State, group: &Group, new: &str, is_rollback: bool) -> Result<(), Rejected> {
     if new.contains('/') {
         return Err(invalid("a group's name must not contain `/`"));
     }
     if state.all_named(Table::Group, new).iter().any(|id| *id != group.id()) {
         return Err(taken("group", new));
     }
-    let has_name = |it: &Reference| {
-        let mut names = [it.name.as_str(), it.awaited()].into_iter().chain(it.denied_names());
-        it.kind == "Group" && names.any(|name| is_same(state.without_local_prefix(name), new))
-    };
-    let would_cover = |it: &Reference| {
-        (it.id.is_none() || it.denies) && it.id != group.id && !it.namesakes.contains(&group.id()) && has_name(it)
-    };
-    for policy in policies {
-        if policy.references.iter().any(would_cover) {
-            return Err(conflict(format!(
-                "policy `{}` already names `{new}`, and would apply to this group: change it, or choose another name",
-                policy.name
-            )));
-        }
-        if let Some(name) =
-            [group.display_name.as_str(), new].into_iter().find(|name| crate::policy::compares_groups(policy, name))
-        {
-            return Err(conflict(format!(
-                "policy `{}` compares the attribute `groups` with `{name}`, so the rename would change access: \
-                 make it name the group itself first",
-                policy.name
-            )));
-        }
+    if is_rollback || is_same_name(&group.display_name, new) {
+        return Ok(());
     }
-    let waits = |owner: &Reference| has_name(owner) && state.owner_id(owner).is_none();
-    match segments.iter().find(|segment| segment.owners.iter().any(waits)) {
-        Some(segment) => Err(conflict(format!(
-            "application `{}` already names `{new}` as an owner: change it, or choose another name",
-            segment.name
+    let key = Shared::awaited(HolderKind::Group.as_str(), new);
+    let earlier =
+        Vec::from_iter(state.former_holders(&key, Some("")).map(|row| row.id()).filter(|id| *id != group.id()));
+    let inherited = BTreeSet::from_iter(state.predecessors(earlier.clone()).into_iter().chain(earlier));
+    let would_cover = |it: &Reference| {
+        let written = state.parse_name(HolderKind::Group, &it.name);
+        let has_name =
+            is_same_name(written.name, new) && written.directory.is_none_or(|it| it.is_empty()) && written.id.is_none();
+        let restricts = || has_name || it.holders().any(|id| inherited.contains(&id));
+        it.holder_kind() == Some(HolderKind::Group)
+            && if it.denies {
+                restricts() && !state.restricted(it).contains(&group.id())
+            } else {
+                it.id.is_none() && has_name
+            }
+    };
+    let objects = state.objects_with(inherited.iter().copied().map(Shared::Named).chain([key.clone()]));
+    match objects.iter().find(|object| object.references().iter().any(would_cover)) {
+        Some(object @ NamingObject::Segment(_)) => {
+            Err(conflict(format!("{object} already names `{new}` as an owner: change it, or choose another name")))
+        }
+        Some(object) => Err(conflict(format!(
+            "{object} already names `{new}`, and would apply to this group: change it, or choose another name"
         ))),
         None => Ok(()),
     }
 }
 
-/// Policy tests and owners of applications, which can find a group by its name alone.
-fn followers_of_group(
-    state: &State,
-    group: &Group,
-    new: &str,
-    policies: Vec<Policy>,
-    segments: Vec<Segment>,
-) -> Vec<Event> {
-    let mut events = Vec::new();
-    for mut policy in policies {
-        let before = policy.tests.clone();
-        let names = policy.tests.iter_mut().flat_map(|test| &mut test.groups);
-        names.filter(|name| resolve(state, "Group", name).ok() == group.id).for_each(|name| new.clone_into(name));
-        if policy.tests != before {
-            events.push(Event::PolicyPut(policy));
-        }
-    }
-    for mut segment in segments {
-        let before = segment.owners.clone();
-        for owner in segment.owners.iter_mut().filter(|it| state.owner_id(it) == group.id) {
-            owner.id = group.id;
-            owner.directory = Some(group.directory.unwrap_or_default());
-            owner.last_name.clear();
-            new.clone_into(&mut owner.name);
-        }
-        if segment.owners != before {
-            events.push(Event::SegmentPut(segment));
-        }
-    }
-    events
-}
-
 fn replace_name(name: &mut String, former_names: &mut Vec<String>, new: &str) {
     former_names.insert(0, std::mem::replace(name, new.to_owned()));
-    former_names.retain(|former| !is_same(former, new));
+    former_names.retain(|former| !is_same_name(former, new));
     former_names.truncate(FORMER_NAMES_MAX);
 }
 
@@ -295,10 +247,6 @@ pub(crate) fn name_of(state: &State, id: Id) -> Option<String> {
     let segment = state.by_id::<Segment>(id).map(|row| row.name);
     let group = || state.by_id::<Group>(id).filter(|row| !row.is_pushed()).map(|row| state.unique_name(&row));
     segment.or_else(|| state.by_id::<SegmentGroup>(id).map(|row| row.name)).or_else(group)
-}
-
-pub(crate) fn is_same(one: &str, other: &str) -> bool {
-    IndexKey::name(one) == IndexKey::name(other)
 }
 
 fn taken(noun: &str, name: &str) -> Rejected {
@@ -319,65 +267,6 @@ impl State {
             Kind::SegmentGroup => self.find_id(Table::SegmentGroup, &IndexKey::name(&key.name)),
             Kind::Group => self.editable_group_ids(&key.name).pop(),
             _ => None,
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-    use crate::testing::{NODE, Replica, apply, group_objects, objects};
-    use crate::{Body, Outcome};
-
-    const NAME: &str = "[a-eA]";
-    const SPELLING: &str = "(local/|demo/)?[a-eA]";
-
-    fn mention(at: usize, kind: u8, name: &str) -> String {
-        let policy = |fields: String| format!("{{kind: Policy, name: p{at}, {fields}}}");
-        match kind {
-            0 => policy(format!("allow: {{groups: [{name}]}}")),
-            1 => policy(format!("deny: {{groups: [{name}]}}")),
-            2 => policy(format!("deny: {{groups: [z], when: {{attributes: {{groups: ' {name} '}}}}}}")),
-            3 => {
-                policy(format!("allow: {{groups: [z]}}, tests: [{{groups: [{name}], to: 'a.test:1', allowed: false}}]"))
-            }
-            _ => format!(
-                "{{kind: Segment, name: s{at}, hosts: [s{at}.test], tcp: ['1'], connector_groups: [g], \
-                 owners: [{name}]}}"
-            ),
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn mentions_find_every_row_that_a_scan_for_each_rename_finds(
-            written in proptest::collection::vec((0..5u8, SPELLING), 1..5),
-            renames in proptest::collection::vec((0..2usize, NAME), 1..6),
-        ) {
-            let mut replica = Replica::new();
-            let owner = replica.owner();
-            let groups = objects("{kind: Group, name: a}\n---\n{kind: Group, name: b}");
-            let groups = replica.done(owner.clone(), apply(groups));
-            let written = written.iter().enumerate().flat_map(|(at, (kind, name))| objects(&mention(at, *kind, name)));
-            replica.done(owner.clone(), apply(written.chain(group_objects()).collect()));
-            let mut mentions = Mentions::read(&replica.state);
-            for (at, new) in renames {
-                let state = &replica.state;
-                let group: Group = state.by_id(groups[at]).unwrap();
-                let plan = |(policies, segments): (Vec<Policy>, Vec<Segment>)| {
-                    check_group_name(state, &group, &new, &policies, &segments)
-                        .map(|()| followers_of_group(state, &group, &new, policies, segments))
-                };
-                let all = (state.rows().collect(), state.rows().collect());
-                prop_assert_eq!(plan(mentions.of(state, &group, &new)), plan(all));
-                let edits = vec![Edit::rename(Kind::Group, &group.display_name, &new)];
-                let rename = Body::Apply(Apply { edits, ..Apply::default() });
-                if let Outcome::Done { .. } = replica.apply(NODE, owner.clone(), rename) {
-                    mentions.renamed(&group, &new);
-                }
-            }
         }
     }
 }

@@ -74,7 +74,7 @@ fn replaced(draft: &mut Draft) -> Vec<Replaced> {
 /// Otherwise a few invitations into a large group would push everything else out of the history. Only commands that
 /// begin a revision may move the entries of a list.
 fn leave_out_same_users(replaced: &mut Replaced, after: &rows::Group) {
-    let mut before = rows::Group { former_users: Vec::new(), ..decoded(&replaced.row) };
+    let mut before = decoded::<rows::Group>(&replaced.row);
     let (old, new) = (&before.users, &after.users);
     let first = old.iter().zip(new).take_while(|(old, new)| old == new).count();
     let last = old[first..].iter().rev().zip(new[first..].iter().rev()).take_while(|(old, new)| old == new).count();
@@ -169,6 +169,13 @@ impl State {
             }
         }
         lists.values().for_each(|list| _ = state.put(list));
+        // `get` leaves out deleted leads, so a rollback would not restore their successors.
+        for mut delegation in Vec::from_iter(state.rows::<rows::Delegation>()) {
+            for lead in delegation.leads.iter_mut().filter(|lead| !crate::policy::is_there(&state, lead)) {
+                lead.replace_holders(|id| self.follow_as_lead(id));
+            }
+            state.put(&delegation);
+        }
         cluster.policy_revision = number;
         state.put(&cluster);
         revisions::migrate(&mut state, version);

@@ -196,7 +196,8 @@ fn conditions(
     let relation = |reference: &Reference| {
         let ids = || reference.id.iter().chain(&reference.namesakes);
         let wider = verdict.covering.iter().filter(|it| ids().any(|id| has(it, id))).map(|it| &it.by);
-        let is_namesake = ids().any(|id| is_own(id) || subject.former_groups.contains(id));
+        let is_namesake =
+            ids().any(|id| is_own(id) || subject.predecessors.contains(id) || subject.former_groups.contains(id));
         format!("{} {is_namesake} {:?}", reference.id.as_ref().is_some_and(is_own), Vec::from_iter(wider))
     };
     let Ok(json) = bound(&policy.row, relation) else { return [policy.row.template.clone()].into() };

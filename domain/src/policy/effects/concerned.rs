@@ -8,9 +8,9 @@ use crate::name::Host;
 use crate::policy::entitlement::{port_edges, sample_hosts, segments_of};
 use crate::policy::index::{Loaded, Scope};
 use crate::policy::reach::members;
-use crate::policy::{Principal, changed_profiles, is_about_talk, is_there, might_be_reached, profiles};
+use crate::policy::{Principal, changed_profiles, is_about_talk, might_be_reached, profiles};
 use crate::rows::{
-    Account, Delegation, Directory, Group, Policy, PolicyMode, Reference, Row, Segment, Software, User, WebApplication,
+    Account, Delegation, Directory, Group, Holder, Policy, PolicyMode, Row, Segment, Software, User, WebApplication,
     Workload,
 };
 use crate::segment::Endpoint;
@@ -48,6 +48,7 @@ impl Concerned {
         concerned.add_applications(sides);
         concerned.add_principals(sides);
         concerned.add_groups(sides);
+        concerned.add_heirs(sides);
         concerned.add_directories(sides);
         concerned
     }
@@ -223,34 +224,48 @@ impl Concerned {
             let by_name =
                 side.policies.reads_group_names().then(|| side.policies.all().filter(|it| !it.attributes().is_empty()));
             let by_name = by_name.into_iter().flatten().map(|it| it.row.id());
-            for policy in side.state.policies_naming([group]).map(|it| it.id()).chain(by_name) {
+            for policy in side
+                .state
+                .policies_naming(side.state.predecessors([group]).into_iter().chain([group]))
+                .map(|it| it.id())
+                .chain(by_name)
+            {
                 self.add_policy(side, policy, audience);
             }
         }
     }
 
     fn add_groups(&mut self, sides: Sides<'_>) {
-        let apart_from_members = |it: &Group| Group {
-            users: Vec::new(),
-            former_users: Vec::new(),
-            version: 0,
-            modified_ms: 0,
-            ..it.clone()
-        };
+        let apart_from_members = |it: &Group| Group { users: Vec::new(), version: 0, modified_ms: 0, ..it.clone() };
         for id in differing(sides, apart_from_members) {
             self.add_members(sides, id, &Audience { groups: [id].into(), ..Audience::default() });
             self.users.extend(sides.iter().flat_map(|it| members(it.state, id)));
         }
-        // A list takes access away from the namesakes of its former members.
-        for (at, list) in changed::<Group>(sides) {
-            let state = sides[at].state;
-            let names = list.users.iter().flat_map(|it| it.names().map(move |name| (it, name)));
-            let is_former =
-                |(it, name): &(&Reference, &str)| it.id != state.user_id_named(name).ok() || !is_there(state, it);
-            for (_, name) in names.filter(is_former) {
-                let named = state.all_named(Table::User, name).into_iter();
-                for user in named.chain(state.user_id_named(name)) {
-                    self.add_members(sides, list.id(), &Audience::only(Principal::User(user)));
+        // A list also takes access away from namesakes, and from the heirs of deleted members.
+        for id in differing(sides, |it: &Group| it.users.clone()) {
+            let entries = |state: &State| {
+                let users = state.by_id::<Group>(id).unwrap_or_default().users;
+                BTreeSet::from_iter(users.iter().flat_map(|it| it.holders().map(|user| (user, it.id == Some(user)))))
+            };
+            let changed = &entries(sides[0].state) ^ &entries(sides[1].state);
+            let principals = changed.into_iter().map(|(user, _)| Principal::User(user)).collect();
+            self.add_members(sides, id, &Audience { principals, ..Audience::default() });
+        }
+    }
+
+    /// Those who inherit from somebody else than before.
+    fn add_heirs(&mut self, sides: Sides<'_>) {
+        let predecessors = |state: &State, id| state.by_id::<Holder>(id).unwrap_or_default().predecessors;
+        let mut ids = BTreeSet::from_iter(changed::<Holder>(sides).into_iter().map(|(_, row)| row.id()));
+        ids.retain(|id| predecessors(sides[0].state, *id) != predecessors(sides[1].state, *id));
+        for state in sides.map(|it| it.state) {
+            for id in state.heirs(ids.iter().copied()).iter().chain(&ids) {
+                match principal_of(state, *id) {
+                    Some(principal) => self.add_principal(sides, principal),
+                    None if state.group_head(*id).is_some() => {
+                        self.add_members(sides, *id, &Audience { groups: [*id].into(), ..Audience::default() });
+                    }
+                    None => {}
                 }
             }
         }
@@ -277,7 +292,7 @@ impl Audience {
         let mut audience = Self::default();
         for scope in policy.principals() {
             match scope {
-                // It also applies to the namesakes of a list's former members.
+                // It also applies to the heirs of the group and of a list's members.
                 Scope::Entity(_, "Group") if policy.forbids() => audience.is_everybody = true,
                 Scope::Entity(id, "Group") => _ = audience.groups.insert(*id),
                 Scope::Entity(id, "User") => _ = audience.principals.insert(Principal::User(*id)),
@@ -301,6 +316,12 @@ impl Audience {
     fn only(principal: Principal) -> Self {
         Self { principals: [principal].into(), ..Self::default() }
     }
+}
+
+/// The user or workload with this ID.
+pub(super) fn principal_of(state: &State, id: Id) -> Option<Principal> {
+    let kinds = [(Table::User, Principal::User(id)), (Table::Workload, Principal::Workload(id))];
+    kinds.into_iter().find(|(table, _)| state.stored(*table, &id.key()).is_some()).map(|(_, principal)| principal)
 }
 
 pub(super) fn open_applications(state: &State) -> impl Iterator<Item = WebApplication> {

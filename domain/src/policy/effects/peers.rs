@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::concerned::{Audience, open_applications};
+use super::concerned::{Audience, open_applications, principal_of};
 use super::{BATCH, IndexedState};
 use crate::policy::delegated::Restricted;
 use crate::policy::entitlement::segments_of;
@@ -11,6 +11,7 @@ use crate::policy::evaluate::resource_scopes;
 use crate::policy::index::Loaded;
 use crate::policy::reach::members;
 use crate::policy::{Context, Principal, claims};
+use crate::register::Inherited;
 use crate::rows::{Directory, User, Workload};
 use crate::segment::Endpoint;
 use crate::state::Table;
@@ -26,7 +27,8 @@ pub(super) struct Question<'a> {
     /// The users and groups that they name.
     named: BTreeSet<Id>,
     group_numbers: BTreeSet<u32>,
-    names_list: bool,
+    /// One of them takes access away from a user or group.
+    restricts: bool,
     reads_name: bool,
 }
 
@@ -36,7 +38,8 @@ struct Traits {
     is_admitted: bool,
     directory: Option<Id>,
     groups: Vec<u32>,
-    former_lists: Vec<Id>,
+    /// The named users and groups whose restrictions they inherit.
+    inherited: Vec<Id>,
     attributes: BTreeMap<String, Vec<String>>,
     claims_vary: bool,
     end_dates: (u64, Vec<(u32, u64)>),
@@ -60,9 +63,9 @@ impl<'a> Question<'a> {
             Vec::from_iter(named.iter().flat_map(|id| sides.iter().filter_map(|it| it.state.group_without_users(*id))));
         Self {
             attributes: policies.values().flat_map(|it| it.attributes()).cloned().collect(),
+            restricts: policies.values().any(|it| it.row.references.iter().any(|reference| reference.denies)),
             reads_name: policies.values().any(|it| it.reads_name()),
             group_numbers: groups.iter().map(|it| it.number).collect(),
-            names_list: groups.iter().any(|it| !it.is_pushed()),
             sides,
             endpoint,
             now_ms,
@@ -128,6 +131,10 @@ impl<'a> Question<'a> {
                 found.extend(groups.iter().flat_map(|group| members(state, *group)).map(Principal::User));
             }
         }
+        for state in self.sides.map(|it| it.state).into_iter().filter(|_| self.restricts && !audience.is_everybody) {
+            let heirs = state.heirs(found.iter().map(|principal| principal.id()));
+            found.extend(heirs.into_iter().filter_map(|id| principal_of(state, id)));
+        }
         found
     }
 
@@ -137,12 +144,18 @@ impl<'a> Question<'a> {
         if !self.attributes.is_empty() {
             attributes = claims::of(state, &user, &Context::default(), Some(&self.attributes));
         }
+        let mut inherited = Vec::new();
+        if self.restricts {
+            let Inherited { predecessors, groups } =
+                state.inherited(user.id(), &Vec::from_iter(state.group_ids_of(&user)));
+            inherited.extend(predecessors.into_iter().chain(groups).filter(|id| self.named.contains(id)));
+        }
         let dated = user.membership_ends.iter().filter(|end| self.has_group(end.number));
         Traits {
             is_admitted: user.is_enabled() && !state.is_held(user.id(), user.vouched_epoch),
             directory: user.directory,
             groups: user.groups.iter().copied().filter(|number| self.has_group(*number)).collect(),
-            former_lists: if self.names_list { state.lists_of_namesakes(&user, &[]) } else { Vec::new() },
+            inherited,
             claims_vary: self.claims_vary(state, &user, &attributes),
             attributes,
             end_dates: (user.expires_ms, dated.map(|end| (end.number, end.expires_ms)).collect()),

@@ -7,6 +7,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use selvedge_api::change::ChangedInfo;
 use selvedge_api::invitations::{Invitee, is_list};
+use selvedge_api::names::Settlement;
 use selvedge_api::people::{
     Invited, NewUser, Regrouped, UserGroups, UserMerge, UserOwner, UserRename, UserReset, WhichLocalUser,
 };
@@ -82,7 +83,9 @@ pub(crate) async fn add(
     invite.by_mail = !new.no_mail && mail::recipient(&context.cluster.state(), &user, &groups).is_some();
     let expires_ms = new.expires.as_deref().map_or(Ok(0), super::end_dates::parse)?;
     let target = format!("user:{user_name}");
-    let body = Body::AddUser(AddUser { user_name, display_name: new.display_name, expires_ms, groups, invite });
+    let settlement = Settlement::for_new_user(new.settle).into();
+    let body =
+        Body::AddUser(AddUser { user_name, display_name: new.display_name, expires_ms, groups, invite, settlement });
     invited(
         &context,
         &context.change(&caller, &wanted, "user.add", &target, body).await?,
@@ -129,7 +132,13 @@ pub(crate) async fn regroup(
     let own = Vec::from_iter(state.by_id::<User>(user).iter().flat_map(|it| state.group_ids_of(it)));
     let is_outside = |group: &&String| !state.editable_group_ids(group).iter().any(|id| own.contains(id));
     let outside = changes.remove.iter().filter(is_outside);
-    notes.extend(outside.map(|group| format!("`{}` was not a member of `{group}`", groups.user)));
+    let inherited = state.inherited(user, &own).groups;
+    notes.extend(outside.map(|group| {
+        let is_restricted = state.editable_group_ids(group).iter().any(|id| inherited.contains(id));
+        let remark =
+            if is_restricted { ", but inherits its denies through their name: see `selvedge name show`" } else { "" };
+        format!("`{}` was not a member of `{group}`{remark}", groups.user)
+    }));
     let body = Body::ChangeUser(ChangeUser { user, change: Some(UserChange::Groups(changes)) });
     let changed = context.change(&caller, &wanted, "user.groups", &format!("user/{user}"), body.clone()).await?;
     let access = crate::api::policy::effects::of_committed(&context, &caller, state, body).await;
@@ -335,10 +344,22 @@ fn invited(
     let invitation = invitation_link(context, &secret);
     let secrets = [secret];
     let (user, expires_ms) = stored_invitation(&state, &secrets)?;
-    let id = user.id().to_string();
+    let (id, disabled) = (user.id().to_string(), user.disabled);
+    let inherited = super::names::inheritance(&state, &user).filter(|_| matches!(occasion, mail::Occasion::Invitation));
+    let unsettled =
+        state.reuse(user.id()).filter(|_| inherited.is_some()).map(|reuse| state.exact_name(reuse.kind, reuse.id));
+    notes.extend(inherited);
     let mut invitee = Invitee { user_name: user.user_name, invitation: Some(invitation.clone()), ..Invitee::default() };
     notes.extend(mail::send(context, &state, std::slice::from_mut(&mut invitee), &secrets, expires_ms, occasion));
-    let invited =
-        Invited { id, invitation, mail_to: invitee.mail_to, expires_ms, notes, changed: changed.info(context) };
+    let invited = Invited {
+        id,
+        invitation,
+        mail_to: invitee.mail_to,
+        expires_ms,
+        disabled,
+        unsettled,
+        notes,
+        changed: changed.info(context),
+    };
     Ok(changed.answer(StatusCode::CREATED, invited))
 }

@@ -12,6 +12,7 @@ pub(super) mod keys;
 pub(crate) mod leads;
 pub(super) mod logins;
 pub(super) mod made;
+pub(super) mod names;
 pub(super) mod portal_tokens;
 pub(super) mod requestable;
 pub(super) mod requests;

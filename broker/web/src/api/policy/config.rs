@@ -123,6 +123,9 @@ pub(crate) struct Options {
     /// Do not check the tests that the change deletes.
     #[serde(default)]
     drop_tests: bool,
+    /// For forms: a name that an object gains means whoever is called that now, even if it has had other holders.
+    #[serde(default)]
+    current_names: bool,
     /// Whether to report who gains and who loses access; by default only in a dry run.
     effects: Option<bool>,
 }
@@ -143,7 +146,7 @@ pub(crate) async fn apply(
 ) -> Result<Response, Problem> {
     let dry_run = request.dry_run;
     let (prepared, skipped) = prepare(&context, &caller, request, options.restores.is_some()).await?;
-    let applied = Arc::new(Apply { restores: options.restores, ..prepared });
+    let applied = Arc::new(Apply { restores: options.restores, picks_living: options.current_names, ..prepared });
     let skipped = super::lifecycle::skipped(&skipped);
     let mut attempt = 0;
     let (before, checked, done) = loop {

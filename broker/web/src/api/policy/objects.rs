@@ -89,7 +89,7 @@ fn policy(state: &State, row: rows::Policy) -> Object {
         cedar: policy::text_now(state, &row, is_same),
         allow: row.allow.as_deref().map(now),
         deny: row.deny.as_deref().map(now),
-        tests: row.tests.clone(),
+        tests: state.tests_now(&row),
         expires: selvedge_domain::end_date::text(row.expires_ms),
         delegated_to: state.delegated_to(row.scope),
         name: row.name,

@@ -181,7 +181,7 @@ pub(crate) async fn run(args: Create, global: &Global) -> anyhow::Result<ExitCod
     let expect_revision = Some(existing.revision);
     let mut body = ApplyRequest { objects, dry_run: true, reason, expect_revision, ..ApplyRequest::default() };
     let mut answer: Verbatim<ApplyAnswer> =
-        client.change(Method::POST, "/api/v1/apply", &body, Wait::default()).await?;
+        client.change_with(Method::POST, "/api/v1/apply", &[object::current_names()], &body, Wait::default()).await?;
     if let Some(taken) = answer.changed.iter().find(|one| one.change != "created") {
         let kind = output::cell(&taken.kind).replace("Segment", "Application");
         bail!(
@@ -190,7 +190,9 @@ pub(crate) async fn run(args: Create, global: &Global) -> anyhow::Result<ExitCod
     }
     if !args.dry_run {
         body.dry_run = false;
-        answer = client.change(Method::POST, "/api/v1/apply", &body, Wait::default()).await?;
+        answer = client
+            .change_with(Method::POST, "/api/v1/apply", &[object::current_names()], &body, Wait::default())
+            .await?;
     }
     let exit = object::tell(answer, args.dry_run)?;
     for note in notes {

@@ -32,7 +32,8 @@ impl Transaction {
         draft.scope = Some(scope.clone());
         let own = Self { scope, before: State::clone(draft.state) };
         // Without `..`, so that no new field is open to leads by accident.
-        let Apply { puts, deletes, edits, restores, expect_revision: _, reason: _, managed_by: _ } = change;
+        let Apply { puts, deletes, edits, restores, expect_revision: _, reason: _, managed_by: _, picks_living: _ } =
+            change;
         if restores.is_some() || puts.iter().any(|put| !put.secrets.is_empty()) {
             return Err(refused("only administrators can roll back the configuration or store secrets"));
         }
@@ -229,7 +230,7 @@ fn changes_reserved_field(old: Option<&Segment>, new: &Segment) -> bool {
             .owners
             .iter()
             .zip(&new.owners)
-            .all(|(old, new)| old.name == new.name || (old.id.is_some() && old.id == new.id));
+            .all(|(old, new)| old.id == new.id && (old.id.is_some() || old.name == new.name));
     !keeps_owners || (&old.groups, &old.regions) != (&new.groups, &new.regions)
 }
 

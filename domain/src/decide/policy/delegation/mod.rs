@@ -11,23 +11,22 @@ mod restrictions;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::apply::put_row;
-use super::matching::{self, AddedDirectory};
 use super::rollback::Rollback;
-use super::{reference, revision};
-use crate::command::PolicyReference;
+use crate::decide::register::binding;
 use crate::decide::{Draft, invalid, not_found};
 use crate::limits::DELEGATION_ENTRIES_MAX;
 use crate::name::Pattern;
-use crate::policy::{is_there, resolve};
-use crate::rows::{ConnectorGroup, Delegation, Group, JoinRule, Reference, Segment, SegmentGroup};
+use crate::policy::is_there;
+use crate::register::Usage;
+use crate::rows::{ConnectorGroup, Delegation, Group, HolderKind, JoinRule, Reference, Segment, SegmentGroup};
 use crate::scope::Scope;
 use crate::segment::parse_network;
-use crate::state::{IndexKey, Shared, Table, Unnamed};
+use crate::state::{IndexKey, Table};
 use crate::{Event, Id, Rejected, RejectedCode, State, spec};
 use destinations::{DestinationSet, Destinations};
 
-pub(crate) fn put(draft: &mut Draft, new: &spec::Delegation, rollback: Option<&Rollback>) -> Result<(), Rejected> {
-    let state = &*draft.state;
+/// Creates or replaces a delegation. `restored` has its leads in the revision that a rollback returns to.
+pub(crate) fn put(draft: &mut Draft, new: &spec::Delegation, restored: Option<&[Reference]>) -> Result<(), Rejected> {
     let wrong = |message: String| invalid(format!("delegation `{}`: {message}", new.name));
     if new.networks.is_empty() || new.connector_groups.is_empty() {
         return Err(wrong("`networks` and `connector_groups` are required: they limit what leads can reach".into()));
@@ -36,13 +35,15 @@ pub(crate) fn put(draft: &mut Draft, new: &spec::Delegation, rollback: Option<&R
     if lists.iter().any(|list| list.len() > DELEGATION_ENTRIES_MAX) {
         return Err(wrong(format!("each list can have at most {DELEGATION_ENTRIES_MAX} entries")));
     }
+    let leads = leads(draft, new, restored)?;
+    let state = &*draft.state;
     let id_of = |table: Table, what: &str, name: &str| {
         state.find_id(table, &IndexKey::name(name)).ok_or_else(|| not_found(what, name))
     };
     let mut row = Delegation {
         name: new.name.clone(),
         segment_group: id_of(Table::SegmentGroup, "application group", &new.segment_group)?,
-        leads: leads(rollback.map_or(state, Rollback::state), state, new)?,
+        leads,
         ..Delegation::default()
     };
     for host in &new.hosts {
@@ -104,50 +105,31 @@ pub(crate) fn remove_leads(draft: &mut Draft) {
     }
 }
 
-/// When a lead gives up a name that the delegation does not have: an export may have it, and must not appoint its next
-/// holder.
-pub(crate) fn remember_name(draft: &mut Draft, id: Id, name: &str) {
-    let mut rows: Vec<Delegation> = draft.state.sharing(&Shared::Named(id));
-    rows.retain_mut(|row| {
-        let directories = matching::Directories::of(draft.state);
-        let lacks_name =
-            |lead: &&mut Reference| lead.id == Some(id) && directories.split(&lead.name).1 != name.to_lowercase();
-        row.leads.iter_mut().find(lacks_name).map(|lead| lead.remember(name)).is_some()
-    });
-    if !rows.is_empty() {
-        rows.into_iter().for_each(|row| draft.emit(Event::DelegationPut(row)));
-        revision::next(draft, "a lead was renamed or deleted");
-    }
-}
-
 /// Returns true unless a change only removes leads.
 pub(crate) fn may_empower(old: &Delegation, new: &Delegation) -> bool {
     let is_same_allotment = *new == Delegation { leads: new.leads.clone(), ..old.clone() };
     new.leads.iter().filter_map(|lead| lead.id).any(|id| !is_same_allotment || !old.names(id))
 }
 
-/// Each name stays with the user or group that it meant in the `earlier` state.
-fn leads(earlier: &State, state: &State, new: &spec::Delegation) -> Result<Vec<Reference>, Rejected> {
-    let old = earlier.find::<Delegation>(IndexKey::name(&new.name)).map_or_else(Vec::new, |row| row.leads);
-    let names = new.users.iter().map(|name| ("User", name)).chain(new.groups.iter().map(|name| ("Group", name)));
-    let written: Vec<_> = names.map(|(kind, name)| PolicyReference { kind: kind.into(), name: name.clone() }).collect();
-    let before = matching::matched(earlier, &old, &written, AddedDirectory::ChangesNothing);
-    let mut leads = Vec::new();
-    for (written, before) in written.into_iter().zip(before) {
-        // Only administrators create such a group, so it may replace a deleted one, as it does in a rollback.
-        let before = before.filter(|before| is_there(state, before) || !matching::is_created_here(state, &written));
-        let PolicyReference { kind, name } = written;
-        let id = match before.and_then(|before| before.id).map_or_else(|| resolve(state, &kind, &name), Ok) {
-            Ok(id) => id,
-            Err(Unnamed::Unknown) => return Err(not_found(&kind.to_lowercase(), &name)),
-            Err(Unnamed::Ambiguous) => {
-                return Err(invalid(format!("several directories have {kind} `{name}`: write `directory/{name}`")));
-            }
-        };
-        leads.push(match before {
-            Some(before) => reference::respelt(before, &name),
-            None => Reference { kind, id: Some(id), name, ..Reference::default() },
-        });
+fn leads(
+    draft: &mut Draft,
+    new: &spec::Delegation,
+    restored: Option<&[Reference]>,
+) -> Result<Vec<Reference>, Rejected> {
+    let old = draft.state.find::<Delegation>(IndexKey::name(&new.name)).unwrap_or_default();
+    let users = new.users.iter().map(|name| (HolderKind::User, name));
+    let names = users.chain(new.groups.iter().map(|name| (HolderKind::Group, name)));
+    let leads =
+        binding::resolve_all(draft, &format!("delegation `{}`", new.name), names, Usage::Leads, &old.leads, restored)?;
+    if let Some(unknown) = leads.iter().find(|lead| lead.id.is_none()) {
+        return Err(not_found(&unknown.kind.to_lowercase(), &unknown.name));
+    }
+    // `get` leaves out deleted leads.
+    let mut kept = old.leads.clone();
+    kept.retain(|lead| is_there(draft.state, lead) || leads.iter().any(|new| new.id == lead.id));
+    let kept = binding::respelt(draft.state, &kept, &leads).unwrap_or(kept);
+    if kept != old.leads {
+        draft.put_unrevised(&Delegation { leads: kept, ..old });
     }
     Ok(leads)
 }

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use selvedge_api::invitations::{Invitations, Invitee, UserImport, UserResend};
+use selvedge_api::names::Settlement;
 use selvedge_broker_context::{Problem, spelling};
 use selvedge_domain::command::{AddUser, InviteUsers, Resend};
 use selvedge_domain::limits::{INVITATIONS_MAX, INVITED_GROUPS_MAX};
-use selvedge_domain::rows::{Account, Group, Invitation, MailStatus, User};
+use selvedge_domain::rows::{Account, Group, HolderKind, Invitation, MailStatus, User};
 use selvedge_domain::state::Table;
 use selvedge_domain::{Actor, Body, Command, Id, Permission, Rejected, State};
 
@@ -16,11 +17,14 @@ use super::mail;
 use crate::api::people::accounts::{
     existing, invitation, is_specific, local_user_id, not_synchronised, qualified_name,
 };
-use crate::api::people::group_names;
 use crate::api::people::import_progress::Progress;
+use crate::api::people::{group_names, names};
+use crate::api::policy::preview;
 
 /// New groups that are compared with every existing one, to find typos.
 const COMPARED_GROUPS_MAX: usize = 100;
+/// New users whose inheritance is described.
+const DESCRIBED_HEIRS_MAX: usize = 40;
 
 #[derive(Default)]
 pub(super) struct Plan {
@@ -93,7 +97,8 @@ impl Planner {
             let user = User { user_name: user_name.clone(), display_name: display_name.clone(), ..User::default() };
             let invitee = self.invitee(User { expires_ms, ..user }, own.clone(), request.no_mail);
             invite.by_mail = invitee.mail_to.is_some();
-            let add = AddUser { user_name, display_name, expires_ms, groups: Vec::new(), invite };
+            let settlement = Settlement::for_new_user(request.settle).into();
+            let add = AddUser { user_name, display_name, expires_ms, groups: Vec::new(), invite, settlement };
             if plan.secrets.is_empty() {
                 // What prevents every import must not be blamed on a row.
                 self.check(InviteUsers { new: vec![add.clone()], resent: Vec::new() })?;
@@ -113,6 +118,7 @@ impl Planner {
         }
         if !plan.command.new.is_empty() {
             plan.answer.notes.extend(not_synchronised(&self.state));
+            self.add_inheritance(&mut plan);
         }
         if !provisioned.is_empty() {
             plan.answer.notes.push(format!("existing users of a directory: {}", provisioned.len()));
@@ -149,6 +155,41 @@ impl Planner {
     /// **Errors** if the log would reject the command.
     pub fn check(&self, command: InviteUsers) -> Result<(), Rejected> {
         self.state.check(self.now_ms, &Command::new(self.actor.clone(), self.node, None, Body::InviteUsers(command)))
+    }
+
+    /// Says what the new users inherit from earlier holders of their names.
+    fn add_inheritance(&self, plan: &mut Plan) {
+        let is_reused = |add: &&AddUser| {
+            !self.state.holders(HolderKind::User, &add.user_name).is_empty()
+                || self.state.bar_named(&add.user_name).is_some()
+        };
+        let new = Vec::from_iter(plan.command.new.iter().filter(is_reused).cloned());
+        if new.is_empty() {
+            return;
+        }
+        let body = Body::InviteUsers(InviteUsers { new, resent: Vec::new() });
+        // If this is rejected, so is the whole list.
+        let Ok((after, _)) =
+            preview::after(&self.state, self.now_ms, &Command::new(self.actor.clone(), self.node, None, body))
+        else {
+            return;
+        };
+        let mut notes = Vec::new();
+        for invitee in &mut plan.answer.users {
+            let Some(user) = existing(&after, &invitee.user_name) else { continue };
+            invitee.mail_to.take_if(|_| user.disabled);
+            invitee.end_date = (user.expires_ms != 0).then(|| selvedge_domain::end_date::text(user.expires_ms));
+            let is_unsettled = after.reuse(user.id()).is_some();
+            // Describing one reads every object that names the earlier holder.
+            if notes.len() < DESCRIBED_HEIRS_MAX {
+                let note = names::inheritance(&after, &user);
+                plan.answer.unsettled += usize::from(is_unsettled && note.is_some());
+                notes.extend(note);
+            } else {
+                plan.answer.unsettled += usize::from(is_unsettled);
+            }
+        }
+        plan.answer.notes.splice(..0, notes);
     }
 
     /// Why a row does not invite the provisioned user of its name. Ignoring a group or end date could widen their access.
