@@ -92,7 +92,8 @@ impl Affected {
         let users = self.principals.iter().filter(|principal| matches!(principal, Principal::User(_)));
         let heirs = state.heirs(users.map(|user| user.id()));
         self.principals.extend(heirs.into_iter().map(Principal::User));
-        for group in self.renamed.iter().copied().filter(|group| !state.predecessors([*group]).is_empty()) {
+        let is_linked = |group: &Id| !(state.predecessors([*group]).is_empty() && state.heirs([*group]).is_empty());
+        for group in self.renamed.iter().copied().filter(is_linked) {
             let members =
                 Vec::from_iter(state.heirs([group]).into_iter().chain([group]).flat_map(|id| members(state, id)));
             self.principals.extend(state.heirs(members.clone()).into_iter().chain(members).map(Principal::User));
@@ -104,6 +105,8 @@ impl Affected {
         if group.id == envelope.id {
             self.replaces_claim |=
                 group.directory.and_then(|directory| state.first_pushed_group(directory)) == group.id;
+            // It has taken a deleted group's place, and passes its restrictions on to that one's heirs.
+            self.renamed.extend(group.id.filter(|id| state.heirs([*id]).len() > 1));
             return;
         }
         let old = envelope.before.as_deref().map(decoded::<Group>);

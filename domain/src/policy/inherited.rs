@@ -19,7 +19,9 @@ pub(super) fn explain<'a>(
     let found = match explanation.reason {
         Reason::Forbidden { .. } => inheritance(state, subject, restricting),
         // The caller may also be missing from what the earlier holder had.
-        Reason::NoPermit => inheritance(state, subject, restricting.chain(&references)),
+        Reason::NoPermit => inheritance(state, subject, restricting).or_else(|| {
+            inheritance(state, subject, references.iter()).filter(|(heir, other)| !state.same_as(*heir).contains(other))
+        }),
         Reason::PrincipalInactive => state.by_id::<User>(subject.id).and_then(|user| {
             let is_inherited = !state.bars_on(&user).is_empty() && user.active;
             Some((subject.id, state.latest_predecessor(subject.id).filter(|_| is_inherited)?))

@@ -88,7 +88,7 @@ pub use gaps::{Gap, GapKind, gaps};
 pub(crate) use index::is_about_accounts;
 pub use index::{Broken, PolicyIndex};
 pub(crate) use names::{Effects, names_in, resolve, without_names};
-pub use names::{is_there, mistaken, name_now, profiles, rule_now, text_now, unresolved};
+pub use names::{is_there, mistaken, name_now, names_now, profiles, rule_now, text_now, unresolved};
 pub use other_routes::other_routes;
 pub use publishing::keep_tests;
 pub(crate) use reach::members;

@@ -54,7 +54,7 @@ fn table_of(kind: &str) -> Option<Table> {
 /// equal.
 pub fn text_now(state: &State, policy: &Policy, is_same: impl Fn(&str, &str) -> bool) -> String {
     let mut text = policy.source.clone();
-    let now: Vec<String> = policy.references.iter().map(|reference| name_now(state, reference)).collect();
+    let now = names_now(state, &policy.references);
     if now.iter().zip(&policy.references).all(|(now, reference)| *now == reference.name) {
         return text;
     }
@@ -69,13 +69,26 @@ pub fn text_now(state: &State, policy: &Policy, is_same: impl Fn(&str, &str) -> 
     text
 }
 
+/// The names that `get` prints for an object's references. Two that share a holder or a name stay as they were written.
+pub fn names_now<'a>(state: &State, references: impl IntoIterator<Item = &'a Reference>) -> Vec<String> {
+    let now = Vec::from_iter(references.into_iter().map(|reference| (reference, name_now(state, reference))));
+    let keys = |(reference, name): &(&Reference, String)| {
+        let meanings = reference.id.map(Ok).into_iter().chain([Err(name.to_lowercase())]);
+        Vec::from_iter(meanings.filter_map(|meaning| Some((reference.holder_kind()?, meaning))))
+    };
+    let mut uses = BTreeMap::<_, usize>::new();
+    now.iter().flat_map(keys).for_each(|key| *uses.entry(key).or_default() += 1);
+    now.into_iter()
+        .map(|one| if keys(&one).iter().any(|key| uses[key] > 1) { one.0.name.clone() } else { one.1 })
+        .collect()
+}
+
 /// The short form of a policy, with the current names of the objects it refers to.
 pub fn rule_now(state: &State, policy: &Policy, rule: &Rule, is_same: impl Fn(&str, &str) -> bool) -> Rule {
     let position = reference_finder(policy, is_same);
+    let current = names_now(state, &policy.references);
     let now = |kind: &str, names: &[String]| {
-        let one = |written: &String| {
-            position(kind, written).map_or(written.clone(), |at| name_now(state, &policy.references[at]))
-        };
+        let one = |written: &String| position(kind, written).map_or(written.clone(), |at| current[at].clone());
         names.iter().map(one).collect()
     };
     Rule {

@@ -12,6 +12,8 @@ mod resolver;
 mod reuse;
 mod spelling;
 
+use std::collections::BTreeSet;
+
 pub use inheritance::Inherited;
 pub use naming::NamingObject;
 pub(crate) use resolver::{Resolver, Usage};
@@ -44,12 +46,12 @@ pub(crate) struct Written<'a> {
 impl State {
     /// Everybody who has held a name, oldest first. A deleted holder's successor stands for them.
     pub fn holders(&self, kind: HolderKind, text: &str) -> Vec<Id> {
-        followed(self.all_holders(kind, &self.parse_name(kind, text)), |id| self.follow(id))
+        self.followed(&self.all_holders(kind, &self.parse_name(kind, text)), false)
     }
 
     /// The same without successors: each holder stands for themselves.
     pub fn holders_ever(&self, kind: HolderKind, text: &str) -> Vec<Id> {
-        followed(self.all_holders(kind, &self.parse_name(kind, text)), |id| id)
+        Vec::from_iter(BTreeSet::from_iter(self.all_holders(kind, &self.parse_name(kind, text))))
     }
 
     /// A name without its directory and ID.
@@ -84,6 +86,17 @@ impl State {
     pub(crate) fn follow_as_lead(&self, id: Id) -> Id {
         let confirmed = self.successors(id).take_while(|(_, is_pushed_again)| !is_pushed_again);
         confirmed.last().map_or(id, |(successor, _)| successor)
+    }
+
+    /// Follows each of some holders, reading a series of successors only once. Oldest first.
+    fn followed(&self, holders: &[Id], as_lead: bool) -> Vec<Id> {
+        let mut seen = BTreeSet::new();
+        let last = |first: &Id| {
+            let successors = self.successors(*first).take_while(|(_, is_pushed_again)| !(as_lead && *is_pushed_again));
+            let mut series = [*first].into_iter().chain(successors.map(|(id, _)| id));
+            series.try_fold(*first, |_, id| seen.insert(id).then_some(id))
+        };
+        Vec::from_iter(BTreeSet::from_iter(holders.iter().filter_map(last)))
     }
 
     /// Each successor in turn, with whether a directory pushed it.
@@ -177,13 +190,6 @@ impl State {
         holders.retain(|id| written.id.is_none_or(|wanted| wanted == *id));
         holders
     }
-}
-
-fn followed(holders: Vec<Id>, follow: impl Fn(Id) -> Id) -> Vec<Id> {
-    let mut holders = Vec::from_iter(holders.into_iter().map(follow));
-    holders.sort();
-    holders.dedup();
-    holders
 }
 
 /// Returns true if two names differ at most in case.

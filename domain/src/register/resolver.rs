@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Written, followed};
+use super::Written;
 use crate::rows::{Holder, HolderKind, Reference};
 use crate::state::{IndexKey, Shared, Table};
 use crate::{Id, State};
@@ -34,7 +34,8 @@ pub(crate) struct Resolver<'a> {
     state: &'a State,
     /// The references that the object has, by their written names.
     by_name: BTreeMap<(HolderKind, IndexKey), &'a Reference>,
-    held: BTreeSet<Id>,
+    /// The same by their holders, preferring those whose place was not taken from another.
+    held: BTreeMap<Id, &'a Reference>,
     is_rollback: bool,
     picks_living: bool,
 }
@@ -45,7 +46,8 @@ impl<'a> Resolver<'a> {
         let key =
             |reference: &'a Reference| Some(((reference.holder_kind()?, IndexKey::name(&reference.name)), reference));
         let by_name = held.iter().filter_map(key).collect();
-        let held = held.iter().filter_map(|reference| reference.id).collect();
+        let (taken, own): (Vec<_>, Vec<_>) = held.iter().partition(|reference| reference.taken_from.is_some());
+        let held = taken.iter().chain(&own).filter_map(|reference| Some((reference.id?, *reference))).collect();
         Self { state, by_name, held, is_rollback: false, picks_living: false }
     }
 
@@ -64,19 +66,26 @@ impl<'a> Resolver<'a> {
         let state = self.state;
         let follow = |id| if usage == Usage::Leads { state.follow_as_lead(id) } else { state.follow(id) };
         let waiting = Reference { kind: kind.as_str().to_owned(), name: text.to_owned(), ..Reference::default() };
+        let held_from = |id: Id| self.held.get(&id)?.taken_from;
         let before = self.by_name.get(&(kind, IndexKey::name(text))).copied();
         if self.picks_living
             && usage != Usage::Restricts
             && before.is_none_or(|before| !super::is_same_name(&state.spelling(kind, before), text))
             && let Some(id) = state.living_holder(kind, text)
         {
-            return Ok(Reference { id: Some(id), ..waiting });
+            let namesakes = self
+                .held
+                .get(&id)
+                .filter(|_| usage == Usage::Both)
+                .map(|held| held.namesakes.clone())
+                .unwrap_or_default();
+            return Ok(Reference { id: Some(id), namesakes, taken_from: held_from(id), ..waiting });
         }
 
         let written = state.parse_name(kind, text);
         let all = state.all_holders(kind, &written);
-        let held = all.iter().rev().flat_map(|id| [*id, follow(*id)]).find(|id| self.held.contains(id));
-        let holders = followed(all, follow);
+        let holders = state.followed(&all, usage == Usage::Leads);
+        let held = holders.iter().chain(&all).rev().copied().find(|id| self.held.contains_key(id));
         let kept = before.and_then(|before| before.id).map(follow);
         let id = match (kept, &holders[..], written.id) {
             (Some(id), ..) => Some(id),
@@ -86,15 +95,23 @@ impl<'a> Resolver<'a> {
             (None, [] | [_], _) => holders.first().copied(),
             // Which one does not matter, because it covers all.
             _ if usage == Usage::Restricts => holders.last().copied(),
-            _ if held.is_some() => held.map(follow),
-            _ if before.is_some() || self.is_rollback => None,
+            _ if before.is_some() => None,
+            _ if held.is_some() || self.is_rollback => held.map(follow),
             _ => return Err(self.ambiguous(kind, text, &holders)),
         };
-        let mut reference = Reference { id, ..waiting };
+        let had = before.and_then(|before| before.id).or(held.filter(|held| Some(follow(*held)) == id));
+        let taken_from = match before {
+            Some(before) if before.id == id => before.taken_from,
+            _ => had.filter(|had| Some(*had) != id).or(id.and_then(held_from)),
+        };
+        let mut reference = Reference { id, taken_from, ..waiting };
         if matches!(usage, Usage::Restricts | Usage::Both) {
             let others = [holders, self.named_in_source(kind, &written)].concat();
             reference.id = id.or(others.first().copied().filter(|_| usage == Usage::Restricts));
-            reference.namesakes = self.namesakes(reference.id, before.filter(|_| kept.is_some()), others);
+            // A member of a list keeps their namesakes under any name.
+            let listed = || self.held.get(&id?).copied().filter(|held| usage == Usage::Both && !held.denies);
+            reference.namesakes =
+                self.namesakes(reference.id, before.filter(|_| kept.is_some()).or_else(listed), others);
         }
         Ok(reference)
     }
@@ -105,14 +122,13 @@ impl<'a> Resolver<'a> {
         others.retain(|other| Some(*other) != id);
         if let Some(before) = before {
             let known = BTreeSet::from_iter(before.holders().map(|id| state.follow(id)));
-            let released = |id: &Id| state.by_id::<Holder>(*id).into_iter().flat_map(|row| row.different);
-            others.retain(|other| {
-                state.predecessors([*other]).is_disjoint(&known)
-                    && !known.iter().flat_map(released).any(|id| id == *other)
-            });
+            let rows = known.iter().filter_map(|id| state.by_id::<Holder>(*id));
+            let released = BTreeSet::from_iter(rows.flat_map(|row| row.different));
+            let heirs = state.heirs(known.iter().copied());
+            others.retain(|other| !heirs.contains(other) && !released.contains(other));
             others.extend(known.into_iter().filter(|known| Some(*known) != id));
         }
-        followed(others, |id| id)
+        Vec::from_iter(BTreeSet::from_iter(others))
     }
 
     /// The groups that have this name in their source, but were given another to tell them apart.

@@ -129,11 +129,11 @@ impl State {
         };
         let describe = |id: Id| match self.holder_view(id) {
             Some(view) if view.is_deleted => format!("the deleted {} `{}`", view.kind.noun(), view.exact_name),
-            Some(view) => format!("the {} who is now called `{}`", view.kind.noun(), view.exact_name),
-            None => id.to_string(),
+            Some(view) => format!("the {} now called `{}`", view.kind.noun(), view.exact_name),
+            None => "a holder whose name was erased".to_owned(),
         };
         match link.filter(|link| link.id != predecessor) {
-            Some(link) => format!("{verb} {}, who inherited from {}", describe(link.id), describe(predecessor)),
+            Some(link) => format!("{verb} {}, an heir of {}", describe(link.id), describe(predecessor)),
             None => format!("{verb} {}", describe(predecessor)),
         }
     }
@@ -178,7 +178,9 @@ impl State {
         let barred_names =
             |row: Holder| row.names.iter().any(|name| !self.sharing::<Bar>(&Shared::awaited("User", name)).is_empty());
         self.count(Table::Bar) > 0
-            && self.by_id::<Holder>(id).is_some_and(|row| row.kind() == HolderKind::User && barred_names(row))
+            && self.by_id::<Holder>(id).is_some_and(|row| {
+                row.kind() == HolderKind::User && (self.by_id::<Bar>(id).is_some() || barred_names(row))
+            })
     }
 
     /// The holders who are the same as this one.

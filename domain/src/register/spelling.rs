@@ -48,7 +48,7 @@ impl State {
     /// The holder's current name if that means the same as the written one.
     pub(crate) fn spelling(&self, kind: HolderKind, reference: &Reference) -> String {
         // An earlier revision has groups that were deleted since.
-        let place = reference.id.filter(|_| reference.namesakes.is_empty());
+        let place = reference.id.filter(|_| reference.namesakes.is_empty() || !reference.denies);
         let place = place.map(|id| if self.exists(kind, id) { id } else { self.follow(id) });
         let Some((id, identity)) = place.and_then(|id| Some((id, self.last_identity(kind, id)?))) else {
             return reference.name.clone();

@@ -2,7 +2,7 @@
 
 use super::{ConnectorGroup, Reference, Row, SegmentGroup, by_id};
 use crate::id::Id;
-use crate::policy::{is_there, name_now};
+use crate::policy::{is_there, names_now};
 use crate::spec;
 use crate::state::{IndexKey, Shared, State, Table};
 
@@ -40,11 +40,7 @@ impl Delegation {
     /// The delegation as users write it, without deleted leads.
     pub fn spec(&self, state: &State) -> spec::Delegation {
         let leads = |kind: &str| -> Vec<String> {
-            self.leads
-                .iter()
-                .filter(|lead| lead.kind == kind && is_there(state, lead))
-                .map(|lead| name_now(state, lead))
-                .collect()
+            names_now(state, self.leads.iter().filter(|lead| lead.kind == kind && is_there(state, lead)))
         };
         let connector_group = |id: &Id| state.by_id::<ConnectorGroup>(*id).map(|row| row.name);
         let group = state.by_id::<SegmentGroup>(self.segment_group);

@@ -97,6 +97,9 @@ pub struct Reference {
     /// In a list of users: the end date of the membership; 0 for none.
     #[prost(uint64, tag = "40")]
     pub expires_ms: u64,
+    /// The holder who had this place before `id` took it, and gets it back if the two are settled as different.
+    #[prost(message, optional, tag = "41")]
+    pub taken_from: Option<Id>,
 }
 
 impl Reference {
@@ -111,6 +114,7 @@ impl Reference {
     }
 
     pub(crate) fn replace_holders(&mut self, replace: impl Fn(Id) -> Id) {
+        self.taken_from = self.id.filter(|id| replace(*id) != *id).or(self.taken_from);
         self.id = self.id.map(&replace);
         let namesakes = std::collections::BTreeSet::from_iter(self.namesakes.iter().copied().map(replace));
         self.namesakes = namesakes.into_iter().filter(|namesake| Some(*namesake) != self.id).collect();

@@ -2,7 +2,7 @@
 
 use super::{Reference, Row, by_id};
 use crate::id::Id;
-use crate::policy::name_now;
+use crate::policy::names_now;
 use crate::spec::{self, HealthChecks};
 use crate::state::{IndexKey, Shared, State, Table};
 
@@ -237,7 +237,7 @@ impl Segment {
             check: self.check.clone(),
             balance: self.balance,
             weights: self.connector_groups.iter().zip(&self.weights).filter_map(weight).collect(),
-            owners: self.owners.iter().map(|owner| name_now(state, owner)).collect(),
+            owners: names_now(state, &self.owners),
             internet: self.internet,
             exit: self.exit,
             hide_destinations: self.hide_destinations,

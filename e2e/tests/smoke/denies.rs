@@ -98,7 +98,7 @@ fn a_rollback_neither_permits_a_namesake_nor_drops_a_test_unasked() {
 }
 
 #[test]
-fn a_rollback_takes_back_what_a_namesake_got_under_the_same_text() {
+fn a_rollback_takes_back_what_a_namesake_got() {
     use_own_loopback();
     let shop = Shop::prepare(1);
     let deployment = &shop.deployment;
@@ -119,8 +119,8 @@ fn a_rollback_takes_back_what_a_namesake_got_under_the_same_text() {
     let earlier = deployment.json(&["revision", "list", "--json"])["revisions"][0]["revision"].to_string();
     write("bob@test.example");
     assert_eq!(deployment.http(0, "DELETE", &format!("/scim/v2/Users/{leaver}"), &shop.token, None).0, 204);
-    deployment.user(&shop.token, "cy@test.example");
-    write("cy@test.example");
+    let successor = deployment.user(&shop.token, "cy@test.example");
+    write(&format!("cy@test.example#{successor}"));
     let port = shop.app.port().to_string();
     let explain = ["explain", "--user", "cy@test.example", "--host", "shop.internal", "--port", &port];
     assert!(deployment.run(&explain).status.success());

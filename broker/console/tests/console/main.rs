@@ -5,6 +5,7 @@ mod forms;
 mod input;
 mod leads;
 mod lists;
+mod names;
 mod reviews;
 
 use axum::http::{StatusCode, header};
@@ -218,32 +219,4 @@ async fn strangers_cannot_follow_pages() {
     let server = server().await;
     let got = see(&server, "/console/live?page=/console", "__Host-selvedge-console=svt_made_up").await;
     assert_eq!(got.status, StatusCode::FORBIDDEN);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn undoing_a_change_does_not_permit_a_namesake() {
-    let server = server().await;
-    let scim = server.directory("corp").await;
-    let hire = async || server.call("POST", "/scim/v2/Users", &scim, json!({ "userName": "cy" })).await.expect(201);
-    let apply = async |change| server.call("POST", "/api/v1/apply", OWNER, change).await.expect(200);
-    let leaver = format!("/scim/v2/Users/{}", hire().await["id"].as_str().unwrap());
-    apply(json!({ "objects": objects() })).await;
-    apply(json!({ "objects": [{ "Policy": { "name": "cy", "cedar": "permit(principal == User::\"cy\", action, resource);" } }] })).await;
-    let deleted = apply(json!({ "deletes": [{ "kind": "Policy", "name": "cy" }] })).await;
-    assert_eq!(server.call("DELETE", &leaver, &scim, None).await.status, StatusCode::NO_CONTENT);
-    hire().await;
-
-    let cookie =
-        cookie_in(&send(&server, "POST", "/console/sign-in", "", &format!("token={OWNER}"), "same-origin").await);
-    let post = async |path: &str, form: &str| send(&server, "POST", path, &cookie, form, "same-origin").await;
-    let page = post("/console/policies/undo", &format!("revision={}", deleted["revision"])).await.text;
-    let field = |name: &str| {
-        let value = page.split(&format!("name=\"{name}\" value=\"")).nth(1).and_then(|rest| rest.split('"').next());
-        (name.to_owned(), value.unwrap_or_default().replace("&#34;", "\"").replace("&#39;", "'"))
-    };
-    let form = reqwest::Url::parse_with_params("x:", ["text", "revision", "restores"].map(field)).unwrap();
-    let form = form.query().unwrap().to_owned();
-    assert_eq!(post("/console/policies/apply", &form).await.status, StatusCode::SEE_OTHER);
-    let why = see(&server, "/console/why?user=cy&to=crm.internal:8080", &cookie).await.text;
-    assert!(why.contains("cy cannot reach"), "{why}");
 }

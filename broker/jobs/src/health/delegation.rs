@@ -172,7 +172,7 @@ mod tests {
         assert!(
             warned(&mut replica, put("demo/ann")).contains("`demo/ann` still means the lead who is now called `bea`")
         );
-        for users in ["bea, ann", "ann"] {
+        for users in [&format!("bea, ann#{successor}"), &format!("ann#{successor}"), "ann"] {
             assert_eq!(warned(&mut replica, put(users)), "");
         }
         let leads = replica.state.rows::<Delegation>().next().unwrap().leads;

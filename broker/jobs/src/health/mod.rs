@@ -479,7 +479,7 @@ pub(crate) fn certificate_ends(holder: &str, end_ms: u64, now_ms: u64, next: &st
 
 fn policies(state: &Applied) -> Vec<Finding> {
     let mut names: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for one in unresolved(state).into_iter().filter(|one| !one.policy.is_empty()) {
+    for one in unresolved(state).into_iter().filter(|one| !one.policy.is_empty() && one.why != "renamed") {
         names.entry(one.policy).or_default().push(format!("{} {}", one.kind, one.name));
     }
     let finding = |(policy, names): (String, Vec<String>)| {

@@ -39,3 +39,41 @@ fn deleted_owners(state: &State) -> impl Iterator<Item = Finding> {
         (!names.is_empty()).then(|| Finding::new(FindingKind::NameUnsettled, Subject::Named(&row.name), message, next))
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use selvedge_domain::Body;
+    use selvedge_domain::command::{Apply, DeleteUser};
+    use selvedge_domain::spec::{Key, Kind};
+    use selvedge_domain::testing::{Replica, apply, group_objects, objects};
+
+    use super::*;
+
+    fn reported(replica: &Replica) -> String {
+        Vec::from_iter(findings(&replica.state).into_iter().map(|finding| finding.message)).join("\n")
+    }
+
+    #[test]
+    fn whoever_takes_a_listed_name_is_reported() {
+        let mut replica = Replica::new();
+        let user = replica.user("ann");
+        replica.done(replica.owner(), apply(objects("{kind: Group, name: staff, users: [ann]}")));
+        replica.done(replica.directory(), Body::DeleteUser(DeleteUser { id: user, version: None }));
+        assert_eq!(reported(&replica), "");
+        replica.user("ann");
+        assert!(reported(&replica).contains("took the name of the deleted user `ann#"), "{}", reported(&replica));
+    }
+
+    #[test]
+    fn an_application_whose_owners_were_deleted_is_reported() {
+        let mut replica = Replica::new();
+        replica.done(replica.owner(), apply(group_objects()));
+        let yaml = "{kind: Group, name: heads}\n---\n\
+            {kind: Segment, name: crm, networks: [10.1.0.0/24], tcp: ['22'], connector_groups: [g], owners: [heads]}";
+        replica.done(replica.owner(), apply(objects(yaml)));
+        assert_eq!(reported(&replica), "");
+        let deletes = vec![Key { kind: Kind::Group, name: "heads".to_owned() }.into()];
+        replica.done(replica.owner(), Body::Apply(Apply { deletes, ..Apply::default() }));
+        assert!(reported(&replica).contains("`crm` has owners whose group was deleted: `heads`"));
+    }
+}

@@ -52,6 +52,10 @@ impl Home {
         self.push(&self.corp, "PATCH", path, body).await;
     }
 
+    async fn settle(&self, request: Value) -> selvedge_broker_web::testing::Got {
+        self.server.call("POST", "/api/v1/names/settle", OWNER, request).await
+    }
+
     async fn admits(&self, user: &str) -> bool {
         let path = format!("/api/v1/explain?user={user}&host=crm.internal&port=8080");
         self.server.call("GET", &path, OWNER, None).await.expect(200)["explanation"]["allowed"] == true
@@ -62,7 +66,9 @@ impl Home {
         let got = self.server.call("GET", "/api/v1/objects?kind=Policy", OWNER, None).await.expect(200);
         let again = self.apply(json!({ "objects": got["objects"] })).await;
         assert_eq!(again["changed"], json!([]), "{got}");
-        assert_eq!(again["unresolved"], got["unresolved"]);
+        // The export has the current names, so applying it ends the warnings about former ones.
+        let lasting = got["unresolved"].as_array().unwrap().iter().filter(|one| one["why"] != "renamed");
+        assert_eq!(again["unresolved"], Value::from_iter(lasting.cloned()));
         let texts = got["objects"].as_array().unwrap().iter().map(|object| object["Policy"]["cedar"].as_str().unwrap());
         (texts.collect::<Vec<_>>().join("\n"), got["unresolved"].clone())
     }
@@ -75,16 +81,17 @@ async fn a_policy_follows_a_renamed_group_and_shows_its_current_name() {
     let sales = home.group(&home.corp, "sales", &[&ann]).await;
     home.policy("p", "permit", "in Group::\"sales\"", "").await;
     home.rename(&format!("Groups/{sales}"), "displayName", "old \"sales\"").await;
-    home.group(&home.corp, "sales", &[&bob]).await;
+    let later = home.group(&home.corp, "sales", &[&bob]).await;
     assert!(home.admits("ann").await && !home.admits("bob").await);
     let (text, unresolved) = home.policies().await;
     assert_eq!(
         text,
         "// ours\npermit(principal in Group::\"old \\\"sales\\\"\", action, resource in Segment::\"crm\");"
     );
-    assert_eq!(unresolved, json!([]));
-    // A policy that is written now means whoever has the name now.
+    assert_eq!(unresolved, json!([{ "policy": "p", "kind": "Group", "name": "sales", "why": "renamed" }]));
     home.policy("p", "permit", "in Group::\"sales\"", "").await;
+    assert!(home.admits("ann").await && !home.admits("bob").await, "the old file keeps its meaning");
+    home.policy("p", "permit", &format!("in Group::\"sales#{later}\""), "").await;
     assert!(!home.admits("ann").await && home.admits("bob").await);
 }
 
@@ -150,15 +157,93 @@ async fn a_permit_is_for_one_user_and_a_forbid_for_anyone_with_the_name() {
     assert!(!home.admits("bob").await && !home.admits("carl").await, "a forbid does");
     let (_, unresolved) = home.policies().await;
     assert!(
-        unresolved.as_array().unwrap().iter().any(|one| one["policy"] == "p" && one["name"] == "ann"),
+        unresolved.as_array().unwrap().iter().any(|one| one["policy"] == "p" && one["name"] == format!("ann#{ann}")),
         "{unresolved}"
     );
-    // Applying the same file again does not help either, unless the policy was without the name in between.
     home.policy("p", "permit", "== User::\"ann\"", "").await;
     assert!(!home.admits("ann").await);
-    home.policy("p", "permit", "== User::\"dora\"", "").await;
+    let copy = json!({ "name": "copy", "cedar": "permit(principal == User::\"corp/ann\", action, resource);" });
+    let refused = home.server.call("POST", "/api/v1/apply", OWNER, json!({ "objects": [{ "Policy": copy }] })).await;
+    assert!(refused.expect(422)["detail"].as_str().unwrap().contains(&format!("`ann#{ann}` (deleted)")));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn settling_a_name_shows_who_gains_and_is_recorded() {
+    let home = Home::new().await;
+    let (ann, bob) = (home.user("ann").await, home.user("bob").await);
     home.policy("p", "permit", "== User::\"ann\"", "").await;
-    assert!(home.admits("ann").await);
+    home.policy("q", "permit", "", " when { principal is User && principal.name == \"bob\" }").await;
+    home.policy("f", "forbid", "== User::\"bob\"", "").await;
+    for (id, name) in [(&ann, "ann"), (&bob, "bob")] {
+        home.push(&home.corp, "DELETE", &format!("Users/{id}"), Value::Null).await;
+        home.user(name).await;
+    }
+    let unsettled = async || home.server.call("GET", "/api/v1/names", OWNER, None).await.expect(200)["total"].clone();
+    assert_eq!(unsettled().await, 2);
+    let why = home.server.call("GET", "/api/v1/explain?user=bob&host=crm.internal&port=8080", OWNER, None).await;
+    assert!(why.text.contains("took the name of"), "{}", why.text);
+
+    for (name, answer) in [("ann", "same"), ("bob", "different")] {
+        let preview = home.settle(json!({ "name": name, "as": answer, "dry_run": true })).await.expect(200);
+        assert_eq!(preview["access"]["changes"].as_array().unwrap().len(), 1, "{preview}");
+        assert!(!home.admits(name).await);
+        home.settle(json!({ "name": name, "as": answer, "expect_digest": "other" })).await.expect(412);
+        home.settle(json!({ "name": name, "as": answer, "expect_digest": preview["digest"] })).await.expect(200);
+        assert!(home.admits(name).await);
+        let is_recorded = |record: &Value| record["action"] == format!("name.{answer}") && record["target"] == name;
+        assert!(home.server.records().iter().any(is_recorded));
+    }
+    assert_eq!(unsettled().await, 0);
+    home.policies().await;
+    assert!(home.admits("ann").await && home.admits("bob").await);
+    home.settle(json!({ "name": "nobody", "as": "same" })).await.expect(404);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_request_settles_everybody_whom_a_directory_has_provisioned_again() {
+    let home = Home::new().await;
+    let push = async |name: &str, external_id: &str| {
+        home.push(&home.corp, "POST", "Users", json!({ "userName": name, "externalId": external_id })).await
+    };
+    let ids = [push("ann", "1").await, push("bob", "2").await, push("cat", "3").await];
+    home.apply(json!({ "objects": [{ "kind": "Group", "name": "staff", "users": ["ann", "bob", "cat"] }] })).await;
+    home.policy("p", "permit", "in Group::\"staff\"", "").await;
+    for id in ids {
+        home.push(&home.corp, "DELETE", &format!("Users/{id}"), Value::Null).await;
+    }
+    for (name, external_id) in [("ann", "1"), ("bob.new", "2"), ("cat", "other")] {
+        push(name, external_id).await;
+        assert!(!home.admits(name).await);
+    }
+    assert_eq!(home.settle(json!({ "by_external_id": true, "as": "same" })).await.expect(200)["total"], 2);
+    assert!(home.admits("ann").await && home.admits("bob.new").await && !home.admits("cat").await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_invitation_says_what_the_newcomer_inherits_and_can_settle_it() {
+    let home = Home::new().await;
+    let post = async |path: &str, body: Value| home.server.call("POST", &format!("/api/v1/{path}"), OWNER, body).await;
+    for name in ["ann@example.com", "bob@example.com", "cat@example.com"] {
+        post("users/add", json!({ "user_name": name, "groups": ["staff"] })).await.expect(201);
+        post("disable", json!({ "subject": format!("user/{name}") })).await.expect(200);
+        post("users/delete", json!({ "user": name })).await.expect(200);
+    }
+    home.policy("p", "permit", "in Group::\"staff\"", "").await;
+
+    let invited = post("users/add", json!({ "user_name": "ann@example.com" })).await.expect(201);
+    assert_eq!((&invited["disabled"], &invited["mail_to"]), (&json!(true), &Value::Null));
+    assert!(invited["unsettled"].is_string() && invited["notes"].to_string().contains("took the name of"), "{invited}");
+    let new = json!({ "user_name": "bob@example.com", "groups": ["staff"], "settle": "different" });
+    let invited = post("users/add", new).await.expect(201);
+    assert_eq!((&invited["disabled"], &invited["unsettled"]), (&Value::Null, &Value::Null));
+    assert!(home.admits("bob@example.com").await);
+
+    let left = post("users/groups", json!({ "user": "cat@example.com", "remove": ["staff"] })).await.expect(200);
+    assert!(!left.to_string().contains("not a member"), "{left}");
+    let preview = post("users/import", json!({ "list": "cat@example.com", "dry_run": true })).await;
+    assert!(preview.text.contains("took the name of"), "{}", preview.text);
+    let imported = post("users/import", json!({ "list": "cat@example.com", "settle": "different" })).await;
+    assert!(imported.status.is_success() && !imported.text.contains("took the name of"), "{}", imported.text);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -102,7 +102,7 @@ async fn list(client: &Client) -> anyhow::Result<()> {
         let objects = Vec::from_iter(holder.inherits_from.iter().flat_map(|earlier| earlier.named_by.clone()));
         output::cells![holder.kind, holder.name, earlier, objects_in_words(&objects)]
     };
-    output::table(&["kind", "name", "inherits from", "who is named by"], answer.holders.iter().map(row))?;
+    output::table(&["kind", "name", "inherits from", "earlier holder in"], answer.holders.iter().map(row))?;
     if answer.total > answer.holders.len() {
         warn(format_args!("these are the first {} of {}", answer.holders.len(), answer.total));
     }

@@ -149,7 +149,7 @@ pub(crate) fn warn_unresolved(one: &Unresolved) {
         )),
         "deleted" => warn(format_args!(
             "policy `{policy}` refers to {kind} `{name}`, which was deleted; a new {kind} of that name inherits its \
-             restrictions, but no access (see `selvedge name settle`)"
+             restrictions, but no access, until `selvedge name settle` says otherwise"
         )),
         _ if kind == "Posture" => warn(format_args!(
             "policy `{policy}` requires posture profile `{name}`, which does not exist: no device satisfies it{similar}"

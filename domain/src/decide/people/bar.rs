@@ -9,7 +9,8 @@ use crate::decide::{Draft, invalid, not_found, register};
 use crate::event::{Deleted, Event};
 use crate::id::Id;
 use crate::permission::Permission;
-use crate::rows::{AdminRole, Bar, Device, Directory, HolderKind, User};
+use crate::register::is_same_name;
+use crate::rows::{AdminRole, Bar, Device, Directory, Holder, HolderKind, User};
 use crate::state::{IndexKey, Shared, State, Table};
 
 pub(crate) fn disable(draft: &mut Draft, disable: &Disable) -> Result<(), Rejected> {
@@ -176,14 +177,35 @@ pub(crate) fn share(draft: &mut Draft, earlier: Id, later: Id) -> Result<(), Rej
     Ok(())
 }
 
-/// Lifts the disabling and the end date that a user has inherited.
+/// Lifts the disabling and the end date that a user has inherited. A name or `externalId` that the user does not have stays barred.
 pub(crate) fn release(draft: &mut Draft, id: Id) -> Result<(), Rejected> {
     let Some(user) = draft.state.by_id::<User>(id) else { return Ok(()) };
     let bars = draft.state.bars_on(&user);
+    // The bar of a deleted user has their ID.
+    let is_own =
+        |bar: &Bar| draft.state.has_given_up(id, &bar.user_name) && draft.state.by_id::<Holder>(bar.id()).is_none();
+    if bars.iter().any(is_own) {
+        return Ok(());
+    }
     if bars.iter().any(|bar| bar.expires_ms != 0 && bar.expires_ms == user.expires_ms) {
         super::end_date::set(draft, &SetEndDate { user: id, ..SetEndDate::default() })?;
     }
-    if bars.iter().any(|bar| !bar.is_only_date) { enable_user(draft, id) } else { Ok(()) }
+    if bars.iter().any(|bar| !bar.is_only_date) {
+        enable_user(draft, id)?;
+    }
+    for mut bar in bars {
+        if is_same_name(&bar.user_name, &user.user_name) {
+            bar.user_name.clear();
+        }
+        if bar.external_id == user.external_id {
+            bar.external_id.clear();
+        }
+        match bar.user_name.is_empty() && bar.external_id.is_empty() {
+            true => draft.delete_quiet(Table::Bar, bar.id().key().to_vec()),
+            false => draft.put_quiet(&bar),
+        }
+    }
+    Ok(())
 }
 
 fn need_roles_of(draft: &Draft, user: &User) -> Result<(), Rejected> {

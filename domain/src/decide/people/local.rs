@@ -12,7 +12,7 @@ use crate::event::Event;
 use crate::id::Id;
 use crate::limits::CODE_DAYS_MAX;
 use crate::permission::Permission;
-use crate::rows::{Account, AdminRole, Directory, Invitation, MailStatus, User};
+use crate::rows::{Account, AdminRole, Directory, HolderKind, Invitation, MailStatus, User};
 use crate::state::{IndexKey, State};
 
 const NAME: &str = "local";
@@ -46,7 +46,13 @@ pub(crate) fn fields(state: &State, directory: &Directory, add: &AddUser) -> Res
 pub(crate) fn change(draft: &mut Draft, ChangeUser { user, change }: &ChangeUser) -> Result<(), Rejected> {
     let change = change.as_ref().ok_or_else(|| invalid("nothing to change"))?;
     draft.need(if matches!(change, UserChange::Unlock(())) { Permission::Disable } else { Permission::Manage })?;
-    let user = draft.state.by_id::<User>(*user).ok_or_else(|| not_found("user", user))?;
+    // A deleted user stays in lists until they are removed.
+    let deleted = || {
+        let leaves = matches!(change, UserChange::Groups(changes) if changes.add.is_empty());
+        let user_name = draft.state.last_identity(HolderKind::User, *user).filter(|_| leaves)?.name;
+        Some(User { id: Some(*user), user_name, ..User::default() })
+    };
+    let user = draft.state.by_id::<User>(*user).or_else(deleted).ok_or_else(|| not_found("user", user))?;
     let directory = draft.state.local_directory().filter(|local| local.id == user.directory);
     if let UserChange::Groups(changes) = change
         && directory.is_none()

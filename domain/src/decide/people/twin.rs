@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use super::local::conflict;
 use super::{end_date, local_group, user};
 use crate::command::{GroupChanges, SetEndDate};
-use crate::decide::{Draft, not_found};
+use crate::decide::{Draft, not_found, register};
 use crate::end_date::is_later;
 use crate::rows::{Account, AdminRole, Delegation, Directory, Policy, Reference, User};
 use crate::state::{Shared, Table};
@@ -49,6 +49,7 @@ pub(crate) fn merge(draft: &mut Draft, local: User, into: Id) -> Result<(), Reje
     if is_later(twin.expires_ms, local.expires_ms) {
         end_date::set(draft, &SetEndDate { user: into, group: None, expires_ms: local.expires_ms, add: false })?;
     }
+    register::pass_on_inheritance(draft, local.id(), into);
     user::remove(draft, local);
     Ok(())
 }

@@ -1,14 +1,15 @@
 //! Keeps references in step with the register: a waiting name gets its first holder, a restricting name its holders in other
 //! directories, and a deleted holder's place goes to their successor.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{note, note_references};
 use crate::decide::people::{local_group, user_list};
 use crate::decide::{Draft, invalid};
+use crate::end_date::is_later;
 use crate::policy::{Effects, name_now};
 use crate::register::{NamingObject, Resolver, Usage, is_same_name};
-use crate::rows::{Holder, HolderKind, Policy, Reference, Succession};
+use crate::rows::{Group, Holder, HolderKind, Policy, Reference, Succession};
 use crate::state::{Shared, Table};
 use crate::{Event, Id, Rejected, State};
 
@@ -48,7 +49,7 @@ pub(crate) fn is_equivalent(state: &State, one: &Reference, other: &Reference) -
 /// The stored references with the names that a new version has for them; none if they are the same. Storing only that is no change,
 /// but tells which names the files still use.
 pub(crate) fn respelt(state: &State, stored: &[Reference], new: &[Reference]) -> Option<Vec<Reference>> {
-    let by_id = std::collections::BTreeMap::from_iter(new.iter().map(|reference| (reference.id, reference)));
+    let by_id = BTreeMap::from_iter(new.iter().map(|reference| (reference.id, reference)));
     let respell = |(at, old): (usize, &Reference)| {
         let mut candidates = new.get(at).into_iter().chain(by_id.get(&old.id).copied());
         let name = &candidates.find(|new| is_equivalent(state, old, new)).unwrap_or(old).name;
@@ -82,6 +83,7 @@ pub(super) fn bind_names(draft: &mut Draft, kind: HolderKind, ids: &[Id], names:
     for old in draft.state.objects_with(names.iter().cloned().chain(replaced)) {
         let mut new = old.clone();
         rebind(draft.state, &mut new, |reference| names.contains(&Shared::written(&reference.kind, &reference.name)));
+        merge_entries(&mut new);
         if new == old {
             continue;
         }
@@ -127,6 +129,26 @@ pub(crate) fn rebind(state: &State, object: &mut NamingObject, is_concerned: imp
         }
         if let Ok(found) = Resolver::new(state, std::slice::from_ref(reference)).resolve(kind, &reference.name, usage) {
             (reference.id, reference.namesakes) = (found.id, found.namesakes);
+        }
+    }
+}
+
+/// A user who is now listed twice keeps the first entry, with the earlier end date.
+pub(super) fn merge_entries(object: &mut NamingObject) {
+    let NamingObject::List(Group { users: entries, .. }) = object else { return };
+    let mut places = BTreeMap::<Id, usize>::new();
+    for entry in std::mem::take(entries) {
+        match entry.id.map(|id| *places.entry(id).or_insert(entries.len())).and_then(|at| entries.get_mut(at)) {
+            Some(first) => {
+                if is_later(first.expires_ms, entry.expires_ms) {
+                    first.expires_ms = entry.expires_ms;
+                }
+                first
+                    .namesakes
+                    .extend(entry.namesakes.into_iter().chain(entry.taken_from).chain(first.taken_from.take()));
+                first.replace_holders(|id| id);
+            }
+            None => entries.push(entry),
         }
     }
 }

@@ -10,10 +10,10 @@ mod tests;
 
 use crate::decide::Draft;
 use crate::decide::policy::revision;
-use crate::register::{Identity, is_same_name};
+use crate::register::{Identity, Inherited, is_same_name};
 use crate::rows::{Holder, HolderKind, Reference, Succession};
 use crate::state::{Shared, Table};
-use crate::{Id, State};
+use crate::{Event, Id, State};
 
 /// Some directories give one `externalId` to many users. Whoever takes it inherits from only so many of them.
 const EXTERNAL_ID_HOLDERS_MAX: usize = 16;
@@ -114,6 +114,15 @@ pub(crate) fn replace_group(draft: &mut Draft, deleted: Id, new: Id, is_pushed_a
     if let Some(earlier) = draft.state.by_id::<Holder>(last).filter(|_| !draft.state.exists(HolderKind::Group, last)) {
         let earlier = join(draft, Holder { successor: Some(new), is_pushed_again, ..earlier }, new);
         draft.put_quiet(&earlier);
+    }
+}
+
+/// Before a user is merged into another: gives that one the restrictions that the first has inherited.
+pub(crate) fn pass_on_inheritance(draft: &mut Draft, from: Id, to: Id) {
+    if draft.state.inherited(from, &[]) != Inherited::default() {
+        let mut heir = row_of(draft.state, HolderKind::User, to);
+        heir.inherit_from(from, Succession::Name);
+        draft.emit(Event::HolderPut(heir));
     }
 }
 

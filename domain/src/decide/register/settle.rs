@@ -4,16 +4,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{binding, join, link_by_external_id, link_by_name, row_of};
+use super::{binding, join, link, link_by_external_id, link_by_name, row_of};
 use crate::command::{FreeName, HolderPair, SettleNames, Settlement};
 use crate::decide::people::bar;
 use crate::decide::people::local::conflict;
-use crate::decide::policy::revision;
+use crate::decide::policy::{delegation, revision};
 use crate::decide::{Draft, invalid, not_found};
-use crate::end_date::is_later;
 use crate::limits::SETTLED_PAIRS_MAX;
-use crate::register::{NamingObject, is_same_name};
-use crate::rows::{Holder, HolderKind, Reference};
+use crate::register::is_same_name;
+use crate::rows::{Bar, Holder, HolderKind, Reference, Succession};
 use crate::state::{Shared, Table};
 use crate::words::some_of;
 use crate::{Event, Id, Permission, Rejected, RejectedCode, State};
@@ -30,6 +29,7 @@ pub(crate) fn settle(draft: &mut Draft, settle: &SettleNames) -> Result<(), Reje
     let has_released = different(draft, &settle.different)?;
     let has_bound = free(draft, &settle.free)?;
     if has_moved || has_released || has_bound {
+        draft.state.rows().try_for_each(|row| delegation::check_references(draft.state, &row))?;
         revision::next(draft, "settled names");
     }
     Ok(())
@@ -69,7 +69,7 @@ fn same(draft: &mut Draft, pairs: &[HolderPair]) -> Result<bool, Rejected> {
             if id == last {
                 row = join(draft, row, later);
                 if draft.state.exists(kind, id) {
-                    let taken = names_of(draft.state, kind, later);
+                    let taken = names_taken(draft.state, &row, later);
                     row.names.retain(|name| !taken.iter().any(|taken| is_same_name(taken, name)));
                 } else {
                     row.successor = Some(later);
@@ -85,35 +85,20 @@ fn same(draft: &mut Draft, pairs: &[HolderPair]) -> Result<bool, Rejected> {
         }
     }
     let place = |id: Id| places.get(&id).copied().unwrap_or(id);
-    rewrite(draft, places.keys().copied(), |reference| reference.replace_holders(place))
+    rewrite(draft, places.keys().copied(), |state, reference| {
+        let kind = reference.holder_kind();
+        let is_alive = |id: &Id| kind.is_some_and(|kind| state.exists(kind, *id));
+        let living = Vec::from_iter(reference.namesakes.iter().copied().filter(is_alive));
+        reference.replace_holders(place);
+        reference.namesakes.extend(living);
+        reference.replace_holders(|id| id);
+    })
 }
 
-/// Ends each later holder's inheritance from the earlier one. Returns true if that changes the configuration.
+/// Ends each later holder's inheritance from the earlier one, and gives back any place that they took. Returns true if that changes
+/// the configuration.
 fn different(draft: &mut Draft, pairs: &[HolderPair]) -> Result<bool, Rejected> {
-    let uses = Uses::of(draft.state, pairs.iter().map(|pair| pair.earlier));
-    for &HolderPair { earlier, later } in pairs {
-        let kind = kind_of(draft.state, earlier, later)?;
-        let taken = names_of(draft.state, kind, later);
-        let old = row_of(draft.state, kind, earlier);
-        let mut row = old.clone();
-        // Those who are the same as the later holder may have the link.
-        let mut heirs = draft.state.same_as(later);
-        if heirs.contains(&earlier) {
-            heirs.clear();
-        }
-        heirs.insert(later);
-        row.predecessors.retain(|link| !heirs.contains(&link.id));
-        row.successor.take_if(|successor| *successor == later);
-        row.different = Vec::from_iter(&BTreeSet::from_iter(row.different) | &heirs);
-        row.names.retain(|name| !taken.iter().any(|taken| is_same_name(taken, name)) || uses.has(earlier, name));
-        if row.names.is_empty() && !draft.state.exists(kind, earlier) {
-            row.external_ids.clear();
-        }
-        if row != old {
-            draft.emit(Event::HolderPut(row));
-        }
-        heirs.into_iter().for_each(|heir| unlink(draft, kind, heir, earlier));
-    }
+    pairs.iter().try_for_each(|pair| separate(draft, pair))?;
     for &HolderPair { earlier, later } in pairs {
         let inherits = draft.state.predecessors([later]);
         if inherits.contains(&earlier) {
@@ -128,19 +113,72 @@ fn different(draft: &mut Draft, pairs: &[HolderPair]) -> Result<bool, Rejected> 
         }
     }
     let released = BTreeSet::from_iter(pairs.iter().map(|pair| (Some(pair.earlier), pair.later)));
-    rewrite(draft, pairs.iter().map(|pair| pair.earlier), |reference| {
-        let id = reference.id;
-        reference.namesakes.retain(|namesake| !released.contains(&(id, *namesake)));
-    })
+    let holders = BTreeSet::from_iter(pairs.iter().flat_map(|pair| [pair.earlier, pair.later]));
+    let same = BTreeMap::from_iter(holders.iter().map(|id| (Some(*id), draft.state.same_as(*id))));
+    let has_changed = rewrite(draft, holders.into_iter(), |_, reference| {
+        let is_other = |earlier: &mut Id| same.get(&reference.id).is_some_and(|same| !same.contains(earlier));
+        let id = reference.taken_from.take_if(is_other).or(reference.id);
+        reference.id = id;
+        reference.namesakes.retain(|namesake| Some(*namesake) != id && !released.contains(&(id, *namesake)));
+    })?;
+    let uses = Uses::of(draft.state, pairs.iter().map(|pair| pair.earlier));
+    for &HolderPair { earlier, later } in pairs {
+        let kind = kind_of(draft.state, earlier, later)?;
+        let old = row_of(draft.state, kind, earlier);
+        let taken = names_taken(draft.state, &old, later);
+        let mut row = old.clone();
+        let is_needed = |name: &str| uses.has(earlier, name) || holds_place(draft.state, &old, name);
+        row.names.retain(|name| !taken.iter().any(|taken| is_same_name(taken, name)) || is_needed(name));
+        if row.names.is_empty() && !draft.state.exists(kind, earlier) && draft.state.by_id::<Bar>(earlier).is_none() {
+            row.external_ids.clear();
+        }
+        if row != old {
+            draft.emit(Event::HolderPut(row));
+        }
+    }
+    Ok(has_changed)
+}
+
+/// Cuts the links between two holders. The later one's heirs go on inheriting through their own names.
+fn separate(draft: &mut Draft, &HolderPair { earlier, later }: &HolderPair) -> Result<(), Rejected> {
+    let kind = kind_of(draft.state, earlier, later)?;
+    let old = row_of(draft.state, kind, earlier);
+    let mut row = old.clone();
+    // Those who are the same as the later holder may have the link.
+    let mut same = draft.state.same_as(later);
+    if same.contains(&earlier) {
+        same.clear();
+    }
+    same.insert(later);
+    let mut others = draft.state.heirs([later]);
+    others.retain(|id| *id != earlier && !same.contains(id));
+    row.predecessors.retain(|link| !same.contains(&link.id));
+    row.successor.take_if(|successor| *successor == later);
+    row.different = Vec::from_iter(&BTreeSet::from_iter(row.different) | &same);
+    let is_linked = draft.state.predecessors([later]).contains(&earlier);
+    if row != old || is_linked {
+        draft.emit(Event::HolderPut(row.clone()));
+    }
+    same.into_iter().for_each(|heir| unlink(draft, kind, heir, earlier));
+    for id in others.into_iter().filter(|_| is_linked) {
+        let mut heir = row_of(draft.state, kind, id);
+        let names = names_of(draft.state, kind, id);
+        if names.iter().any(|name| row.names.iter().any(|own| is_same_name(own, name))) {
+            link(draft.state, &mut heir, [row.clone()], Succession::Name);
+        }
+        if external_ids_of(draft.state, kind, id).iter().any(|own| row.external_ids.contains(own)) {
+            link(draft.state, &mut heir, [row.clone()], Succession::ExternalId);
+        }
+        draft.put_quiet(&heir);
+    }
+    Ok(())
 }
 
 fn unlink(draft: &mut Draft, kind: HolderKind, id: Id, earlier: Id) {
     let mut heir = row_of(draft.state, kind, id);
     if heir.predecessors.extract_if(.., |link| link.id == earlier).count() > 0 {
         // That link may have stood for a series of holders.
-        let external_ids = Vec::from_iter(
-            heir.external_ids.iter().cloned().chain(draft.state.identity(kind, id).map(|it| it.external_id)),
-        );
+        let external_ids = external_ids_of(draft.state, kind, id);
         names_of(draft.state, kind, id).iter().for_each(|name| link_by_name(draft.state, &mut heir, name));
         external_ids.iter().for_each(|external_id| link_by_external_id(draft.state, &mut heir, external_id));
     }
@@ -154,6 +192,9 @@ fn free(draft: &mut Draft, names: &[FreeName]) -> Result<bool, Rejected> {
     for FreeName { holder, name } in names {
         let mut row = draft.state.by_id::<Holder>(*holder).ok_or_else(|| not_found("earlier holder", holder))?;
         let kind = row.kind();
+        if holds_place(draft.state, &row, name) {
+            return Err(conflict(format!("`{name}` is a deleted group's last name: free `{}` first", row.names[0])));
+        }
         if row.names.extract_if(.., |own| is_same_name(own, name)).count() == 0 {
             return Err(conflict(format!(
                 "`{name}` is not a former name of `{}`",
@@ -162,7 +203,7 @@ fn free(draft: &mut Draft, names: &[FreeName]) -> Result<bool, Rejected> {
         }
         if let Some(objects) = uses.0.get(&(*holder, Shared::written("", name))) {
             return Err(conflict(format!(
-                "`{name}` is still used by {}: remove or replace it there first",
+                "`{name}` is still used by {}: remove or replace it there first, in a group with `selvedge group remove-member`",
                 some_of(objects)
             )));
         }
@@ -182,6 +223,13 @@ fn free(draft: &mut Draft, names: &[FreeName]) -> Result<bool, Rejected> {
         has_bound |= binding::bind(draft, kind, &draft.state.holders(kind, name));
     }
     Ok(has_bound)
+}
+
+/// Returns true if without this name, a new group could take a deleted one's place under a name that it had given up.
+fn holds_place(state: &State, row: &Holder, name: &str) -> bool {
+    matches!(&row.names[..], [_, .., last] if is_same_name(last, name))
+        && row.kind() == HolderKind::Group
+        && !state.exists(row.kind(), row.id())
 }
 
 /// The objects that use a name for a holder.
@@ -213,38 +261,19 @@ impl Uses {
 fn rewrite(
     draft: &mut Draft,
     holders: impl Iterator<Item = Id>,
-    change: impl Fn(&mut Reference),
+    change: impl Fn(&State, &mut Reference),
 ) -> Result<bool, Rejected> {
     let mut has_changed = false;
     for old in draft.state.objects_naming(holders) {
         let mut new = old.clone();
-        new.references_mut().iter_mut().for_each(&change);
-        if let NamingObject::List(list) = &mut new {
-            merge_entries(&mut list.users);
-        }
+        new.references_mut().iter_mut().for_each(|reference| change(draft.state, reference));
+        binding::merge_entries(&mut new);
         if new != old {
             binding::store(draft, new)?;
             has_changed = true;
         }
     }
     Ok(has_changed)
-}
-
-/// A user who is now listed twice keeps the first entry, with the earlier end date.
-fn merge_entries(entries: &mut Vec<Reference>) {
-    let mut places = BTreeMap::<Id, usize>::new();
-    for entry in std::mem::take(entries) {
-        match entry.id.map(|id| *places.entry(id).or_insert(entries.len())).and_then(|at| entries.get_mut(at)) {
-            Some(first) => {
-                if is_later(first.expires_ms, entry.expires_ms) {
-                    first.expires_ms = entry.expires_ms;
-                }
-                first.namesakes.extend(entry.namesakes);
-                first.replace_holders(|id| id);
-            }
-            None => entries.push(entry),
-        }
-    }
 }
 
 fn kind_of(state: &State, earlier: Id, later: Id) -> Result<HolderKind, Rejected> {
@@ -259,7 +288,19 @@ fn kind_of(state: &State, earlier: Id, later: Id) -> Result<HolderKind, Rejected
     Ok(one.kind)
 }
 
+/// The names that a later holder has had in an earlier one's directory.
+fn names_taken(state: &State, earlier: &Holder, later: Id) -> Vec<String> {
+    let is_near = earlier.directory.is_none() || earlier.directory == row_of(state, earlier.kind(), later).directory;
+    if is_near { names_of(state, earlier.kind(), later) } else { Vec::new() }
+}
+
 /// Every name that a holder has had.
 fn names_of(state: &State, kind: HolderKind, id: Id) -> Vec<String> {
     row_of(state, kind, id).names.into_iter().chain(state.identity(kind, id).map(|identity| identity.name)).collect()
+}
+
+/// Every `externalId` that a holder has had.
+fn external_ids_of(state: &State, kind: HolderKind, id: Id) -> Vec<String> {
+    let current = state.identity(kind, id).map(|identity| identity.external_id);
+    row_of(state, kind, id).external_ids.into_iter().chain(current).collect()
 }

@@ -96,7 +96,7 @@ fn an_heir_is_denied_with_the_reason_until_settled_as_different() {
         rename(&mut replica, ann, "bea");
         let heir = hire(&mut replica, "ann", "2");
         let message = why(&replica, heir).message;
-        assert!(message.ends_with("the user `ann` took the name of the user who is now called `bea`"), "{message}");
+        assert!(message.ends_with("the user `ann` took the name of the user now called `bea`"), "{message}");
         assert_eq!(Vec::from_iter(replica.state.reuses().map(|reuse| (reuse.id, reuse.earlier))), [(heir, vec![ann])]);
         replica.done(replica.owner(), different(ann, heir));
         write(&mut replica, file);
@@ -105,6 +105,74 @@ fn an_heir_is_denied_with_the_reason_until_settled_as_different() {
         let third = (delete(&mut replica, heir), hire(&mut replica, "ann", "3")).1;
         assert!(!why(&replica, third).allowed, "the file still uses the name");
     }
+}
+
+#[test]
+fn releasing_one_heir_does_not_release_the_next() {
+    for file in [DENY, DENIED_LIST] {
+        let (mut replica, ann) = company(&[EVERYBODY, file]);
+        delete(&mut replica, ann);
+        let second = hire(&mut replica, "ann", "2");
+        rename(&mut replica, second, "bea");
+        let third = hire(&mut replica, "ann", "3");
+        replica.done(replica.owner(), different(ann, second));
+        assert_eq!([second, third].map(|user| why(&replica, user).allowed), [true, false]);
+    }
+}
+
+#[test]
+fn settling_as_different_undoes_settling_as_the_same() {
+    let list = "{kind: Group, name: temps, users: [ann]}\n---\n{kind: Policy, name: p, allow: {groups: [temps]}}";
+    for (files, is_allowed) in [(&[ALLOW][..], true), (&[list], true), (&[EVERYBODY, DENY], false)] {
+        for is_deleted in [false, true] {
+            let (mut replica, ann) = company(files);
+            if is_deleted {
+                delete(&mut replica, ann)
+            } else {
+                rename(&mut replica, ann, "bea")
+            };
+            let second = hire(&mut replica, "ann", "2");
+            replica.done(replica.owner(), same(ann, second));
+            files.iter().for_each(|file| write(&mut replica, &file.replace("ann", "demo/ann")));
+            assert_eq!(why(&replica, second).allowed, is_allowed);
+            replica.done(replica.owner(), different(ann, second));
+            assert_eq!(why(&replica, second).allowed, !is_allowed, "{files:?} {is_deleted}");
+            assert_eq!(why(&replica, ann).allowed, is_allowed && !is_deleted, "{files:?} {is_deleted}");
+        }
+    }
+}
+
+#[test]
+fn releasing_a_stranger_keeps_the_disabled_user_out() {
+    let (mut replica, ann) = company(&[EVERYBODY]);
+    replica.done(replica.owner(), Body::Disable(Disable { subject: Some(Disabled::User(ann)), disabled: true }));
+    delete(&mut replica, ann);
+    let stranger = hire(&mut replica, "ann", "2");
+    replica.done(replica.owner(), different(ann, stranger));
+    let again = hire(&mut replica, "ann.new", "1");
+    assert_eq!([stranger, again].map(|user| why(&replica, user).allowed), [true, false]);
+}
+
+#[test]
+fn a_merge_passes_on_an_inherited_deny() {
+    let (mut replica, ann) = company(&[EVERYBODY]);
+    let first = replica.done(replica.owner(), Body::AddUser(invitation("lee", &[], Settlement::Open, 1)))[0];
+    write(&mut replica, &DENY.replace("ann", "local/lee"));
+    replica.done(replica.owner(), Body::ChangeUser(ChangeUser { user: first, change: Some(UserChange::Delete(())) }));
+    let user = replica.done(replica.owner(), Body::AddUser(invitation("lee", &[], Settlement::Open, 2)))[0];
+    replica.done(replica.owner(), Body::ChangeUser(ChangeUser { user, change: Some(UserChange::Merge(ann)) }));
+    assert!(!why(&replica, ann).allowed);
+}
+
+#[test]
+fn a_deleted_member_can_be_removed_and_erased() {
+    let (mut replica, user) = company(&[DENIED_LIST]);
+    delete(&mut replica, user);
+    assert_eq!(replica.refused(replica.owner(), free(user, "ann")), RejectedCode::Conflict);
+    let change = Some(UserChange::Groups(GroupChanges { add: Vec::new(), remove: vec!["temps".into()] }));
+    replica.done(replica.owner(), Body::ChangeUser(ChangeUser { user, change }));
+    replica.done(replica.owner(), free(user, "ann"));
+    assert_eq!(replica.state.holders(HolderKind::User, "ann"), []);
 }
 
 #[test]
@@ -178,6 +246,11 @@ fn a_group_that_is_pushed_again_leads_only_once_it_is_settled() {
     assert!(why(&replica, ann).allowed && !replica.state.is_lead(again));
     replica.done(replica.owner(), same(id, again));
     assert!(replica.state.is_lead(again));
+
+    replica.done(replica.directory(), Body::DeleteGroup(DeleteGroup { id: again, version: None }));
+    write(&mut replica, "{kind: Group, name: heads, users: [future]}");
+    let list = replica.state.group_named("heads").unwrap().id();
+    assert_eq!(replica.refused(replica.owner(), same(again, list)), RejectedCode::Invalid, "its members must exist");
 }
 
 #[test]

@@ -146,8 +146,9 @@ impl Cluster {
         let key = IndexKey::name(&name);
         match self.place {
             Place::Allow | Place::Deny | Place::Exception => {
-                let references = state.find::<Policy>(key).into_iter().flat_map(|row| row.references);
-                references.filter(|it| it.kind != "Segment").map(|it| policy::name_now(state, &it)).collect()
+                let row = state.find::<Policy>(key).unwrap_or_default();
+                let names = policy::names_now(state, &row.references).into_iter().zip(&row.references);
+                names.filter(|(_, reference)| reference.kind != "Segment").map(|(name, _)| name).collect()
             }
             Place::List => state.group_spec(&state.listed_group(&name).unwrap()).users,
             Place::Leads => {

@@ -147,8 +147,14 @@ fn run(place: Place, of_groups: bool, steps: &[Step]) -> Result<(), String> {
     let mut reference = Reference::default();
     reference.is_strict = place == Place::Leads;
     reference.covers_all_directories = matches!(place, Place::Deny | Place::Exception);
-    let mut run =
-        Run { cluster: Cluster::new(place, of_groups), reference, past: Vec::new(), unchanged_since: 0, settled_at: 0 };
+    let mut run = Run {
+        cluster: Cluster::new(place, of_groups),
+        reference,
+        past: Vec::new(),
+        unchanged_since: 0,
+        settled_at: 0,
+        has_settled: false,
+    };
     for &step in steps {
         let (state, events) = (run.cluster.replica.state.clone(), run.cluster.replica.changes.events.len());
         let (objects, living) = (run.reference.objects.clone(), run.reference.living.clone());
@@ -168,6 +174,7 @@ struct Run {
     unchanged_since: usize,
     /// The first step after holders were last settled as different.
     settled_at: usize,
+    has_settled: bool,
 }
 
 struct Past {
@@ -199,11 +206,10 @@ impl Run {
             Step::Reapply(at, pick, is_upper_case, is_qualified) => {
                 let Some(file) = nth(&self.reference.files, pick).cloned() else { return Ok(()) };
                 let names = file.names.iter().map(|name| self.respelt(name, &file, is_qualified));
-                self.apply(
-                    at,
-                    names.map(|name| if is_upper_case { name.to_uppercase() } else { name }).collect(),
-                    Some(&file),
-                )
+                let mut names =
+                    Vec::from_iter(names.map(|name| if is_upper_case { name.to_uppercase() } else { name }));
+                names.dedup();
+                self.apply(at, names, Some(&file))
             }
             Step::Export(at) => self.export(at),
             Step::RollBack(pick, as_written) => {
@@ -234,8 +240,8 @@ impl Run {
     }
 
     fn respelt(&self, name: &str, file: &File, is_qualified: Option<bool>) -> String {
-        let named = &file.sets.granted | &file.sets.restricted;
-        let meant = self.reference.history.iter().find(|(id, holder)| named.contains(id) && holder.has(name));
+        let named = if self.reference.covers_all_directories { &file.sets.restricted } else { &file.sets.granted };
+        let meant = self.reference.named.iter().find(|(id, holder)| named.contains(id) && holder.has(name));
         match (meant, is_qualified) {
             (Some((_, holder)), Some(true)) => format!("{}/{}", holder.directory, holder.name),
             (Some((_, holder)), Some(false)) => holder.name.to_owned(),
@@ -259,7 +265,8 @@ impl Run {
     fn roll_back(&mut self, step: usize, as_written: bool) -> Result<(), String> {
         let revision = policy::revision(&self.past[step].state);
         let then = self.cluster.replica.state.at_revision(revision).unwrap();
-        let names = match as_written && self.cluster.place != Place::Leads {
+        // A settlement may have freed a written name.
+        let names = match as_written && self.cluster.place != Place::Leads && !self.has_settled {
             true => self.past[step].objects.clone().map(|file| file.names),
             false => [0, 1].map(|at| self.cluster.export(&then, at)),
         };
@@ -279,12 +286,13 @@ impl Run {
         if self.cluster.admin(Body::SettleNames(SettleNames { same, different, free: Vec::new() })).is_err() {
             return Ok(());
         }
+        self.has_settled = true;
         let now = self.observe();
         if is_same {
             return self.reference.settled_as_same(earlier, later, &now);
         }
         self.settled_at = self.past.len();
-        self.reference.settled_as_different(&now)
+        self.reference.settled_as_different(later, &now)
     }
 
     /// After the restore, the directories delete everybody, and push those who existed at the loss.

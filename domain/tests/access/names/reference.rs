@@ -27,6 +27,8 @@ pub struct File {
     pub sets: Sets,
     /// Those of the names that were waiting for their first holder.
     waiting: Vec<String>,
+    /// The holders of the names whose place was empty.
+    departed: Vec<Id>,
 }
 
 #[derive(Clone, Default)]
@@ -41,12 +43,14 @@ pub struct Reference {
     /// Everything that anybody has been called.
     pub history: Vec<(Id, Holder)>,
     /// The same, since an object first admitted or restricted them.
-    named: Vec<(Id, Holder)>,
+    pub named: Vec<(Id, Holder)>,
     /// For each object, what those whom it restricts have given up.
     given_up: [Vec<Holder>; 2],
     /// The first of each series of holders who count as the same.
     originals: BTreeMap<Id, Id>,
     deleted_groups: Vec<(Id, Holder)>,
+    /// Those who were settled as different from somebody.
+    released: BTreeSet<Id>,
 }
 
 type Verdict = Result<(), String>;
@@ -85,7 +89,7 @@ impl Reference {
                         && (earlier.name == new.name || (takes_external_id && earlier.external_id == new.external_id))
                 };
                 let is_written = self.covers_all_directories && names.iter().any(|name| new.has(name));
-                let must_join = is_written || self.given_up[at].iter().any(follows);
+                let must_join = (is_written || self.given_up[at].iter().any(follows)) && !self.released.contains(&id);
                 ensure(!must_join || now.restricted.contains(&id), "somebody took a restricted name, and is free")?;
             }
             if let Some(old) = old.filter(|_| before.restricted.contains(&id)) {
@@ -94,6 +98,8 @@ impl Reference {
                     .push(Holder { external_id: if keeps_external_id { "" } else { old.external_id }, ..old });
             }
         }
+        let left = self.objects.iter_mut().filter(|object| new.is_none() && object.sets.granted.contains(&id));
+        left.for_each(|object| object.departed.push(id));
         self.observe(now);
         Ok(())
     }
@@ -120,7 +126,10 @@ impl Reference {
             )?;
             let is_in_scope = |id: &Id| !names.iter().any(|name| is_elsewhere(name, self.living[id].directory));
             let mut covered = self.alive(&earlier.sets.restricted).into_iter().filter(is_in_scope);
-            ensure(covered.all(|id| now[at].restricted.contains(&id)), "an old file restricts fewer")?;
+            ensure(
+                covered.all(|id| now[at].restricted.contains(&id) || self.released.contains(&id)),
+                "an old file restricts fewer",
+            )?;
         }
         ensure(now[1 - at] == self.objects[1 - at].sets, "a file has changed another object")?;
         self.replace(at, names, now);
@@ -162,9 +171,13 @@ impl Reference {
     }
 
     /// An administrator has said that two holders are different, which ends the promises about earlier files.
-    pub fn settled_as_different(&mut self, now: &[Sets; 2]) -> Verdict {
-        let admits_same = self.objects.iter().zip(now).all(|(object, now)| object.sets.granted == now.granted);
-        ensure(admits_same, "settling as different has changed who is admitted")?;
+    pub fn settled_as_different(&mut self, later: Id, now: &[Sets; 2]) -> Verdict {
+        for (File { sets: before, .. }, now) in self.objects.iter().zip(now) {
+            let was_same = |id: &Id| self.original(*id) == self.original(later);
+            ensure(now.granted.difference(&before.granted).all(was_same), "settling as different has given access")?;
+            ensure(before.granted.difference(&now.granted).all(was_same), "settling has shut out a third")?;
+        }
+        self.released.insert(later);
         (self.files, self.given_up) = Default::default();
         self.observe(now);
         Ok(())
@@ -174,7 +187,18 @@ impl Reference {
         self.given_up[at].clear();
         self.observe(now);
         let waiting = names.iter().filter(|name| self.waits(name)).cloned().collect();
-        self.objects[at] = File { names, waiting, sets: now[at].clone() };
+        let is_named =
+            |id: &Id, holder: &Holder| names.iter().any(|name| holder.has(name) || name.ends_with(&format!("#{id}")));
+        let departed = self.history.iter().filter(|(id, holder)| !self.living.contains_key(id) && is_named(id, holder));
+        let mut departed = Vec::from_iter(departed.map(|(id, _)| *id));
+        // A rollback leaves a name waiting if it has got several holders since.
+        for name in &names {
+            let holders = BTreeSet::from_iter(self.history.iter().filter(|(_, it)| it.has(name)).map(|(id, _)| *id));
+            if self.alive(&holders) == holders && holders.is_disjoint(&now[at].granted) {
+                departed.extend(holders);
+            }
+        }
+        self.objects[at] = File { names, waiting, departed, sets: now[at].clone() };
     }
 
     fn observe(&mut self, now: &[Sets; 2]) {
@@ -194,11 +218,12 @@ impl Reference {
         self.originals.get(&id).map_or(id, |earlier| self.original(*earlier))
     }
 
-    /// Returns true for one of `had`, and for a holder of a name that had no living holder when the file was accepted.
+    /// Returns true for one of `had`, and for whoever has got a place that was waiting or empty when the file was accepted.
     fn may_have(&self, id: Id, had: &BTreeSet<Id>, file: &File) -> bool {
         let is_same = |other: &Id| self.original(*other) == self.original(id);
         let was_awaited = |holder: &Holder| file.waiting.iter().any(|name| holder.has(name));
-        had.iter().any(is_same) || self.history.iter().any(|(other, holder)| is_same(other) && was_awaited(holder))
+        had.iter().chain(&file.departed).any(is_same)
+            || self.history.iter().any(|(other, holder)| is_same(other) && was_awaited(holder))
     }
 
     fn waits(&self, name: &str) -> bool {

@@ -2,8 +2,9 @@
 //!
 //! `NAME.tar.gz` is a small cluster as a release left it: three brokers (without their ballast files), a connector,
 //! clients, an administrator's context, the applied files in `policy`, and their export in `all.yaml`. `NAME.json` has
-//! what 0.5.0's `list` commands show for it at cluster version 5. Client certificates are valid for a week, so all
-//! programs run with the clock set to that day. The addresses are fixed, so each test needs its own network.
+//! what 0.5.0's `list` commands show for it at cluster version 5, and `access.json` what its `GET /reach/what` shows.
+//! Client certificates are valid for a week, so all programs run with the clock set to that day. The addresses are
+//! fixed, so each test needs its own network.
 
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
@@ -122,6 +123,21 @@ impl Fixture {
         assert!(exported.iter().all(|new| new["kind"] == "Group" && new["prune"] == false), "{exported:?}");
         let names = Vec::from_iter(exported.iter().filter_map(|group| group["name"].as_str()));
         assert_eq!(names, self.implicit_groups);
+    }
+
+    /// Checks that every user and workload reaches the same applications as under 0.5.0.
+    pub fn check_access(&self, released: &Deployment) {
+        let recorded: Value = serde_json::from_str(include_str!("../../released/access.json")).expect("JSON");
+        let lists = self.lists();
+        for (kind, key) in [("user", "id"), ("workload", "name")] {
+            for row in rows(&lists[kind]) {
+                let who = format!("{kind}={}", row[key].as_str().expect("a string"));
+                let reached = wait_for("an answer", || released.get_from(0, &format!("reach/what?{who}")));
+                let found = Vec::from_iter(rows(&reached["applications"]).iter().map(|row| row["segment"].clone()));
+                let expected = recorded[self.name][&who].as_array().cloned().unwrap_or_default();
+                assert_eq!(found, expected, "{}: {who}", self.name);
+            }
+        }
     }
 
     fn lists(&self) -> Value {

@@ -109,6 +109,7 @@ fn a_cluster_of_version_5_opens_completely_with_its_verdicts_and_its_history() {
 fn a_crashed_cluster_keeps_the_changes_that_are_only_in_its_logs() {
     let mut released = CRASHED.start();
     CRASHED.check(&released);
+    CRASHED.check_access(&released);
     check_acknowledged(&released);
     start_connector(&mut released);
     wait_for_access(&released, "p6", "chat");
@@ -171,6 +172,7 @@ fn events_and_history_outlast_the_loss_of_the_broker_that_converted() {
 fn open(fixture: &Fixture) -> Deployment {
     let mut released = fixture.start();
     fixture.check(&released);
+    fixture.check_access(&released);
     start_connector(&mut released);
     wait_for_access(&released, "ann", "web");
     assert!(visit(&released, "leo", "web").contains("no such name"));

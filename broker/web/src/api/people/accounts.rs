@@ -19,7 +19,7 @@ use selvedge_broker_context::input::Input;
 use selvedge_domain::command::{
     AddUser, Body, ChangeUser, GroupChanges, Invite, InviteUsers, Resend, UserChange, UserNames,
 };
-use selvedge_domain::rows::{Account, Directory, MailStatus, User};
+use selvedge_domain::rows::{Account, Directory, Group, HolderKind, Invitation, MailStatus, User};
 use selvedge_domain::state::{IndexKey, Table};
 use selvedge_domain::{Id, Rejected, RejectedCode, State as Applied};
 use unicode_normalization::UnicodeNormalization as _;
@@ -131,7 +131,7 @@ pub(crate) async fn regroup(
     notes.extend(super::end_dates::kept(&state, user, &changes.add));
     let own = Vec::from_iter(state.by_id::<User>(user).iter().flat_map(|it| state.group_ids_of(it)));
     let is_outside = |group: &&String| !state.editable_group_ids(group).iter().any(|id| own.contains(id));
-    let outside = changes.remove.iter().filter(is_outside);
+    let outside = changes.remove.iter().filter(|_| state.by_id::<User>(user).is_some()).filter(is_outside);
     let inherited = state.inherited(user, &own).groups;
     notes.extend(outside.map(|group| {
         let is_restricted = state.editable_group_ids(group).iter().any(|id| inherited.contains(id));
@@ -152,10 +152,22 @@ fn member_id(state: &Applied, name: &str, left: &[String]) -> Result<Id, Problem
     let is_member = |user: &User| state.group_ids_of(user).any(|group| groups.contains(&group));
     let namesakes = state.all_named(Table::User, name).into_iter().filter_map(|id| state.by_id(id));
     match &Vec::from_iter(namesakes.filter(is_member))[..] {
-        [] => local_user_id(state, name),
+        [] => local_user_id(state, name).or_else(|unknown| {
+            let holders = state.holders_ever(HolderKind::User, name).into_iter();
+            match Vec::from_iter(holders.filter(|id| lists_of(state, *id, &groups).next().is_some()))[..] {
+                [id] => Ok(id),
+                _ => Err(unknown),
+            }
+        }),
         [only] => Ok(only.id()),
         _ => Err(Problem::conflict(format!("several members are called `{name}`: write `directory/{name}`"))),
     }
+}
+
+/// Those of some groups that list a user, who may have been deleted.
+fn lists_of(state: &Applied, user: Id, groups: &[Id]) -> impl Iterator<Item = Group> {
+    let lists = groups.iter().filter_map(|id| state.by_id::<Group>(*id));
+    lists.filter(move |list| list.users.iter().any(|listed| listed.id == Some(user)))
 }
 
 /// Renames a local user. A new user name voids a pending invitation.
@@ -247,7 +259,12 @@ pub(crate) async fn delete(
 /// The state of a user's account, for lists; none if they have none.
 pub(crate) fn status(state: &Applied, user: Id) -> Option<&'static str> {
     let account = state.by_id::<Account>(user)?;
+    let waits = |invitation: &Invitation| {
+        let is_kept = |user: User| !user.is_enabled() && user.generation == invitation.generation;
+        invitation.expires_ms > state.time_ms() && state.by_id(user).is_some_and(is_kept)
+    };
     Some(match account.invitation {
+        Some(invitation) if waits(&invitation) => "invited",
         Some(invitation) if state.invited(&invitation.secret_sha256, state.time_ms()).is_ok() => {
             match invitation.mail() {
                 MailStatus::NotMailed | MailStatus::Sent => "invited",

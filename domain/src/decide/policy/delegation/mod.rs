@@ -159,7 +159,7 @@ fn check_policies(draft: &Draft) -> Result<(), Rejected> {
     Ok(())
 }
 
-fn check_references(state: &State, delegation: &Delegation) -> Result<(), Rejected> {
+pub(crate) fn check_references(state: &State, delegation: &Delegation) -> Result<(), Rejected> {
     let name = &delegation.name;
     let in_use = |what: &str| {
         Err(Rejected::new(RejectedCode::InUse, format!("delegation `{name}` uses {what} that is being deleted")))

@@ -79,7 +79,7 @@ impl Plan {
             }
             (None, Settlement::Same) => {
                 let why =
-                    format!("nobody is called `{name}` now: give the later holder, and `{name}` as the earlier one");
+                    format!("`{text}` means nobody who exists: name the later holder, with this one as `--earlier`");
                 return Err(Problem::conflict(why));
             }
             (None, Settlement::Different) => {
@@ -134,6 +134,14 @@ impl Plan {
         if !moved.is_empty() {
             notes.push(format!("the later holder takes the earlier one's place in {}", objects_in_words(&moved)));
         }
+        let earlier = BTreeSet::from_iter(self.command.different.iter().map(|pair| pair.earlier));
+        let had = before.named_by(&earlier);
+        let mut returned = after.named_by(&earlier);
+        returned.iter_mut().for_each(|(id, keys)| keys.retain(|key| had.get(id).is_none_or(|had| !had.contains(key))));
+        let returned = Vec::from_iter(BTreeSet::from_iter(returned.into_values().flatten()));
+        if !returned.is_empty() {
+            notes.push(format!("the earlier holder gets their place back in {}", objects_in_words(&returned)));
+        }
         if let Some((kind, name)) = self.name.as_ref().filter(|_| self.command.same.is_empty()) {
             let kept = BTreeSet::from_iter(
                 after.holders_ever(*kind, name).into_iter().filter(|id| after.has_given_up(*id, name)),
@@ -164,7 +172,10 @@ fn kind_of(state: &State, name: &str, request: &SettleRequest) -> Result<HolderK
     }
     match kinds[..] {
         [kind] => Ok(kind),
-        [] => Err(Problem::not_found(format!("the name `{}` is not known: see `selvedge name list`", clipped(name)))),
+        [] => {
+            let noun = request.kind.map_or("user, group or workload", |kind| HolderKind::from(kind).noun());
+            Err(Problem::not_found(format!("no {noun} is known as `{}`: see `selvedge name list`", clipped(name))))
+        }
         _ => Err(Problem::conflict(format!("`{name}` is the name of several kinds: give the kind, such as `user`"))),
     }
 }
