@@ -5,26 +5,19 @@ use selvedge_domain::policy::{is_there, name_now};
 use selvedge_domain::rows::Segment;
 use selvedge_domain::{State, words};
 
-/// Holders who are described; the others are only counted.
-const DESCRIBED_MAX: usize = 3;
-
 pub(crate) fn findings(state: &State) -> Vec<Finding> {
     heirs(state).into_iter().chain(deleted_owners(state)).collect()
 }
 
 fn heirs(state: &State) -> Option<Finding> {
     let mut reuses = state.reuses();
-    let described = reuses.by_ref().take(DESCRIBED_MAX).filter_map(|reuse| {
-        let (holder, earlier) = (state.holder_view(reuse.id)?, *reuse.earlier.last()?);
-        Some(format!("the {} `{}` {}", holder.kind.noun(), holder.name, state.succession(reuse.id, earlier)))
-    });
-    let mut parts = Vec::from_iter(described);
-    match reuses.count() {
-        0 if parts.is_empty() => return None,
-        0 => {}
-        more => parts.push(format!("and {more} more")),
+    let reuse = reuses.next()?;
+    let (holder, how) = (state.holder_view(reuse.id)?, state.succession(reuse.id, *reuse.earlier.last()?));
+    let mut message =
+        format!("the {} `{}` {how}, and inherits restrictions, but no access", holder.kind.noun(), holder.name);
+    if let more @ 1.. = reuses.count() {
+        message += &format!(" (and {more} more like this)");
     }
-    let message = format!("later holders of names inherit restrictions, but no access: {}", parts.join("; "));
     let next = "run `selvedge name list`, then say with `selvedge name settle` whether they are the same or different";
     Some(Finding::new(FindingKind::NameUnsettled, Subject::Cluster, message, next))
 }

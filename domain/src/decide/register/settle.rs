@@ -115,11 +115,18 @@ fn different(draft: &mut Draft, pairs: &[HolderPair]) -> Result<bool, Rejected> 
     let released = BTreeSet::from_iter(pairs.iter().map(|pair| (Some(pair.earlier), pair.later)));
     let holders = BTreeSet::from_iter(pairs.iter().flat_map(|pair| [pair.earlier, pair.later]));
     let same = BTreeMap::from_iter(holders.iter().map(|id| (Some(*id), draft.state.same_as(*id))));
-    let has_changed = rewrite(draft, holders.into_iter(), |_, reference| {
+    let has_changed = rewrite(draft, holders.into_iter(), |state, reference| {
         let is_other = |earlier: &mut Id| same.get(&reference.id).is_some_and(|same| !same.contains(earlier));
         let id = reference.taken_from.take_if(is_other).or(reference.id);
         reference.id = id;
-        reference.namesakes.retain(|namesake| Some(*namesake) != id && !released.contains(&(id, *namesake)));
+        let heirs = state.heirs(reference.namesakes.extract_if(.., |namesake| released.contains(&(id, *namesake))));
+        if let Some(kind) = reference.holder_kind().filter(|_| !heirs.is_empty()) {
+            // Those who have the name too were covered as a released namesake's heirs.
+            let different = id.and_then(|id| state.by_id::<Holder>(id)).unwrap_or_default().different;
+            let holders = state.holders(kind, &reference.name).into_iter();
+            reference.namesakes.extend(holders.filter(|holder| heirs.contains(holder) && !different.contains(holder)));
+        }
+        reference.replace_holders(|id| id);
     })?;
     let uses = Uses::of(draft.state, pairs.iter().map(|pair| pair.earlier));
     for &HolderPair { earlier, later } in pairs {

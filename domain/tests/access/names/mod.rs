@@ -266,14 +266,15 @@ impl Run {
         let revision = policy::revision(&self.past[step].state);
         let then = self.cluster.replica.state.at_revision(revision).unwrap();
         // A settlement may have freed a written name.
-        let names = match as_written && self.cluster.place != Place::Leads && !self.has_settled {
+        let as_written = as_written && self.cluster.place != Place::Leads && !self.has_settled;
+        let names = match as_written {
             true => self.past[step].objects.clone().map(|file| file.names),
             false => [0, 1].map(|at| self.cluster.export(&then, at)),
         };
         let outcome = self.cluster.apply(&[(0, &names[0]), (1, &names[1])], Some(revision));
         ensure(outcome.is_ok(), "a rollback was refused")?;
         let now = self.observe();
-        self.reference.rolled_back(&self.past[step].objects, names, &now)
+        self.reference.rolled_back(&self.past[step].objects, names, !as_written, &now)
     }
 
     fn settle(&mut self, earlier: usize, later: usize, is_same: bool) -> Result<(), String> {

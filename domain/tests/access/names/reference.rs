@@ -137,12 +137,19 @@ impl Reference {
         Ok(())
     }
 
-    /// Both objects were rolled back to what they were `then`. `names` are those that the rollback has written.
-    pub fn rolled_back(&mut self, then: &[File; 2], names: [Vec<String>; 2], now: &[Sets; 2]) -> Verdict {
+    /// Both objects were rolled back to what they were `then`. `names` are those that the rollback has written:
+    /// an old file may have one name for two holders whom the object has.
+    pub fn rolled_back(
+        &mut self,
+        then: &[File; 2],
+        names: [Vec<String>; 2],
+        is_export: bool,
+        now: &[Sets; 2],
+    ) -> Verdict {
         for (at, names) in names.into_iter().enumerate() {
             let (then, sets) = (&then[at], &now[at]);
             let is_back = |id: &Id| sets.granted.iter().any(|other| self.original(*other) == self.original(*id));
-            ensure(self.alive(&then.sets.granted).iter().all(is_back), "a rollback leaves somebody out")?;
+            ensure(!is_export || self.alive(&then.sets.granted).iter().all(is_back), "a rollback leaves somebody out")?;
             ensure(
                 sets.granted.iter().all(|id| self.may_have(*id, &then.sets.granted, then)),
                 "a rollback admits a stranger",

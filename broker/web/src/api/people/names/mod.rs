@@ -102,13 +102,16 @@ pub(crate) fn inheritance(state: &Applied, user: &User) -> Option<String> {
     let name = &user.user_name;
     let Some(reuse) = state.reuse(user.id()) else {
         let cure = if user.disabled { ": see `selvedge user enable`" } else { "" };
-        return (!restrictions.is_empty()).then(|| format!("`{name}` inherits {}{cure}", some_of(&restrictions)));
+        return (!restrictions.is_empty())
+            .then(|| format!("the user `{name}` inherits {}{cure}", some_of(&restrictions)));
     };
     let how = state.succession(user.id(), *reuse.earlier.last()?);
     match &restrictions[..] {
         [] if state.named_by(&reuse.earlier.into_iter().collect()).is_empty() => None,
-        [] => Some(format!("`{name}` {how}, and gets none of their access")),
-        _ => Some(format!("`{name}` {how}, and inherits {}, but none of their access", some_of(&restrictions))),
+        [] => Some(format!("the user `{name}` {how}, and gets none of their access")),
+        _ => {
+            Some(format!("the user `{name}` {how}, and inherits {}, but none of their access", some_of(&restrictions)))
+        }
     }
 }
 

@@ -121,12 +121,17 @@ impl Plan {
         for (old, new) in users.into_iter().filter_map(|id| before.by_id::<User>(id).zip(after.by_id::<User>(id))) {
             let name = &new.user_name;
             if old.disabled != new.disabled {
-                notes.push(format!("`{name}` is {}", if new.disabled { "disabled too" } else { "no longer disabled" }));
+                notes.push(format!(
+                    "the user `{name}` is {}",
+                    if new.disabled { "disabled too" } else { "no longer disabled" }
+                ));
             }
             match new.expires_ms {
                 same if same == old.expires_ms => {}
-                0 => notes.push(format!("`{name}` no longer has an end date")),
-                date => notes.push(format!("`{name}` gets the end date {}", selvedge_domain::end_date::text(date))),
+                0 => notes.push(format!("the user `{name}` no longer has an end date")),
+                date => {
+                    notes.push(format!("the user `{name}` gets the end date {}", selvedge_domain::end_date::text(date)))
+                }
             }
         }
         let moved = before.named_by(&self.command.same.iter().map(|pair| pair.earlier).collect());
@@ -148,10 +153,12 @@ impl Plan {
             );
             let objects = Vec::from_iter(after.named_by(&kept).into_values().flatten());
             notes.push(match after.holders(*kind, name)[..] {
-                [] => format!("`{name}` is free: a file that still has this name means its next holder"),
-                [_] if kept.is_empty() => format!("`{name}` now means only its present holder, also in older files"),
-                _ if objects.is_empty() => format!("`{name}` still has several holders"),
-                _ => format!("`{name}` is not freed, and keeps its meaning in {}", objects_in_words(&objects)),
+                [] => format!("the name `{name}` is free: a file that still has this name means its next holder"),
+                [_] if kept.is_empty() => {
+                    format!("the name `{name}` now means only its present holder, also in older files")
+                }
+                _ if objects.is_empty() => format!("the name `{name}` still has several holders"),
+                _ => format!("the name `{name}` is not freed, and keeps its meaning in {}", objects_in_words(&objects)),
             });
         }
         notes
