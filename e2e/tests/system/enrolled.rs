@@ -97,9 +97,9 @@ fn a_workload_that_takes_the_name_of_a_deleted_one_gets_its_denials_and_not_its_
     assert!(refusal.contains("the cluster does not know"), "{refusal}");
 
     let advice = said(&deployment.apply(policies));
-    assert!(advice.contains("`selvedge policy delete \"own\"`"), "{advice}");
-    deployment.ok(&["delete", "policy", "own"]);
-    apply(&deployment, policies);
+    assert!(advice.contains("`selvedge name settle`"), "{advice}");
+    let settled = deployment.ok(&["name", "settle", "billing", "--same"]);
+    assert!(settled.contains("gains crm"), "{settled}");
     assert_eq!(reaches(), [true, false, true]);
 }
 

@@ -110,7 +110,7 @@ impl Fixture {
 
     /// Checks that the export has every object of the release's export, and otherwise only the implicit groups.
     fn check_objects(&self, released: &Deployment) {
-        let mut exported = documents(&released.ok(&["get", "-o", "yaml"]));
+        let mut exported = documents(&without_ids(&released.ok(&["get", "-o", "yaml"])));
         for mut object in documents(&read(released, "all.yaml")) {
             if object.get("allow").is_some() || object.get("deny").is_some() {
                 // The Cedar text of a rule is generated, so it may change with the rules.
@@ -247,6 +247,13 @@ pub fn read(released: &Deployment, name: &str) -> String {
 
 pub fn rows(list: &Value) -> Vec<Value> {
     list.as_array().unwrap_or_else(|| panic!("not a list: {list}")).clone()
+}
+
+/// Turns `ann#1-97` into `ann`: releases printed no ID for a name with several holders.
+fn without_ids(export: &str) -> String {
+    let mut parts = export.split("#1-");
+    let first = parts.next();
+    first.into_iter().chain(parts.map(|rest| rest.trim_start_matches(|c: char| c.is_ascii_digit()))).collect()
 }
 
 fn documents(yaml: &str) -> Vec<Value> {
