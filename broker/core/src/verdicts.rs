@@ -1,7 +1,7 @@
 //! Verdicts that still hold: browsers open several connections to the same application at once.
 //!
 //! **Invariant:** a verdict is used again only while everything that it was based on is the same: segments and policies,
-//! the rows of the cluster, the principal and the device, the circumstances, and the time that it is good for.
+//! the name register, the rows of the cluster, the principal and the device, the circumstances, and the time that it is good for.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
@@ -11,7 +11,7 @@ use parking_lot::RwLock;
 use selvedge_domain::State;
 use selvedge_domain::policy::{Context, Principal, Verdict};
 use selvedge_domain::segment::Endpoint;
-use selvedge_domain::state::Table;
+use selvedge_domain::state::{Table, TableSnapshot};
 
 use crate::decision::Indexes;
 
@@ -25,10 +25,12 @@ pub struct Verdicts {
     hasher: RandomState,
 }
 
-/// Verdicts with the same segments and policies.
+/// Verdicts with the same segments, policies and name register.
 #[derive(Debug, Default)]
 struct Recent {
     indexes: Arc<Indexes>,
+    /// It changes without a revision: when a named group is deleted, or somebody becomes an heir or is released.
+    register: TableSnapshot,
     kept: HashMap<u64, Kept>,
 }
 
@@ -64,8 +66,10 @@ impl Verdicts {
         // Most requests differ in these; the rest is compared.
         let key = self.hasher.hash_one((principal, endpoint, context.device, context.auth_time_ms));
         let rows = rows(state, principal, context);
+        let register = state.snapshot_of(Table::Holder);
+        let is_current = |recent: &Recent| Arc::ptr_eq(&recent.indexes, indexes) && recent.register.is_same(&register);
         let recent = self.recent.read();
-        if let Some(kept) = recent.kept.get(&key).filter(|_| Arc::ptr_eq(&recent.indexes, indexes))
+        if let Some(kept) = recent.kept.get(&key).filter(|_| is_current(&recent))
             && (kept.principal, &kept.endpoint) == (principal, endpoint)
             && (kept.verdict.at_ms..kept.verdict.good_until_ms).contains(&context.now_ms)
             && kept.context.is_same_but_later(context)
@@ -79,8 +83,9 @@ impl Verdicts {
         // Dropped after the lock is released: it can be large.
         let _outdated;
         let mut recent = self.recent.write();
-        if !Arc::ptr_eq(&recent.indexes, indexes) || recent.kept.len() >= KEPT_MAX {
-            _outdated = std::mem::replace(&mut *recent, Recent { indexes: indexes.clone(), kept: HashMap::new() });
+        if !is_current(&recent) || recent.kept.len() >= KEPT_MAX {
+            _outdated =
+                std::mem::replace(&mut *recent, Recent { indexes: indexes.clone(), register, kept: HashMap::new() });
         }
         recent.kept.insert(key, Kept { principal, endpoint, context, rows, verdict: verdict.clone() });
         verdict
@@ -110,7 +115,7 @@ mod tests {
     use selvedge_domain::Id;
     use selvedge_domain::name::Host;
     use selvedge_domain::policy::{Claimed, PolicyIndex, Reason, Request};
-    use selvedge_domain::rows::{Cluster, Device, Row, Transport, User};
+    use selvedge_domain::rows::{Cluster, Device, Holder, Row, Transport, User};
     use selvedge_domain::segment::SegmentIndex;
     use selvedge_domain::state::{Meta, RowChange};
 
@@ -165,6 +170,9 @@ mod tests {
             assert!(ask(&state, &indexes, user, 80, &at(10)), "a row has changed");
         }
         assert!(ask(&first, &indexes, user, 80, &at(10)));
+        let mut registered = first.clone();
+        registered.overwrite(&[row(&Holder { id: id(4), ..Holder::default() })], first.position());
+        assert!(ask(&registered, &indexes, user, 80, &at(10)), "the register has changed");
         assert!(ask(&first, &Arc::default(), user, 80, &at(10)), "the policies have changed");
     }
 }

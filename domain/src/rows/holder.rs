@@ -44,7 +44,7 @@ pub struct Holder {
     /// The same for `externalId`.
     #[prost(string, repeated, tag = "8")]
     pub external_ids: Vec<String>,
-    /// Later holders whom an administrator has settled as different.
+    /// The holders whom an administrator has settled as different from this one.
     #[prost(message, repeated, tag = "9")]
     pub different: Vec<Id>,
     /// Somebody else had their `externalId` at the same time, so it does not identify them.

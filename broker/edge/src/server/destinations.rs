@@ -117,7 +117,15 @@ fn determine(edge: &Edge, end: &End) -> (Out, Version) {
 }
 
 fn inputs(edge: &Edge, end: &End, state: &State) -> Inputs {
-    (policy::revision(state), sha256(&[&own_row(state, end)]), own_posture(state, end, edge.ground.now_ms()))
+    let own = sha256(&[&own_row(state, end), &own_ties(state, end)]);
+    (policy::revision(state), own, own_posture(state, end, edge.ground.now_ms()))
+}
+
+/// The caller's groups, and those whose restrictions they inherit. Both can change without a revision or the caller's row.
+fn own_ties(state: &State, end: &End) -> Vec<u8> {
+    let Some(id) = end.caller.as_ref().map(|caller| caller.principal.id()) else { return Vec::new() };
+    let groups = Vec::from_iter(state.by_id::<rows::User>(id).iter().flat_map(|user| state.group_ids_of(user)));
+    format!("{groups:?}{:?}", state.inherited(id, &groups)).into_bytes()
 }
 
 fn own_row(state: &State, end: &End) -> Vec<u8> {

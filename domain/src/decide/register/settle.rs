@@ -183,6 +183,9 @@ fn separate(draft: &mut Draft, &HolderPair { earlier, later }: &HolderPair) -> R
 
 fn unlink(draft: &mut Draft, kind: HolderKind, id: Id, earlier: Id) {
     let mut heir = row_of(draft.state, kind, id);
+    if !heir.different.contains(&earlier) {
+        heir.different.push(earlier);
+    }
     if heir.predecessors.extract_if(.., |link| link.id == earlier).count() > 0 {
         // That link may have stood for a series of holders.
         let external_ids = external_ids_of(draft.state, kind, id);
