@@ -26,6 +26,9 @@ use cluster::{Cluster, Place};
 use reference::{File, Holder, Reference, Sets, ensure};
 
 const NAMES: [&str; 3] = ["ann", "bea", "cat"];
+/// Histories that few seeds produce.
+const RARE_SEEDS: [u64; 10] =
+    [1_001_493, 1_003_526, 2_003_965, 3_001_125, 3_003_415, 3_004_971, 3_005_492, 3_006_724, 3_008_762, 3_015_654];
 /// Each with whether its objects name groups.
 const PLACES: [(Place, bool); 10] = [
     (Place::Allow, false),
@@ -68,7 +71,8 @@ fn random_histories_agree_with_the_reference() {
     let first = run_s.and(number("PROPTEST_RNG_SEED")).unwrap_or(0);
     let begun = Instant::now();
     let mut failures = BTreeMap::new();
-    for seed in (first..).take_while(|seed| run_s.map_or(*seed < 60, |run_s| begun.elapsed().as_secs() < run_s)) {
+    let seeds = (first..).take_while(|seed| run_s.map_or(*seed < 60, |run_s| begun.elapsed().as_secs() < run_s));
+    for seed in RARE_SEEDS.into_iter().chain(seeds) {
         let (place, of_groups) = PLACES[seed as usize % PLACES.len()];
         let mut steps = history(seed, of_groups);
         let Err(violation) = run(place, of_groups, &steps) else { continue };
@@ -187,7 +191,8 @@ struct Past {
 
 impl Run {
     fn take(&mut self, step: Step) -> Result<(), String> {
-        if matches!(step, Step::Write(..) | Step::Reapply(..) | Step::RollBack(..) | Step::Settle(..)) {
+        if matches!(step, Step::Write(..) | Step::Reapply(..) | Step::Export(_) | Step::RollBack(..) | Step::Settle(..))
+        {
             self.unchanged_since = self.past.len();
         }
         match step {
@@ -284,7 +289,7 @@ impl Run {
         };
         let pairs = vec![HolderPair { earlier, later }];
         let (same, different) = if is_same { (pairs, Vec::new()) } else { (Vec::new(), pairs) };
-        if self.cluster.admin(Body::SettleNames(SettleNames { same, different, free: Vec::new() })).is_err() {
+        if self.cluster.admin(Body::SettleNames(SettleNames { same, different, ..SettleNames::default() })).is_err() {
             return Ok(());
         }
         self.has_settled = true;
@@ -293,7 +298,7 @@ impl Run {
             return self.reference.settled_as_same(earlier, later, &now);
         }
         self.settled_at = self.past.len();
-        self.reference.settled_as_different(later, &now)
+        self.reference.settled_as_different(earlier, later, &now)
     }
 
     /// After the restore, the directories delete everybody, and push those who existed at the loss.
@@ -314,8 +319,8 @@ impl Run {
         for (id, holder) in &saved.living {
             restored.change(*id, *holder, None).unwrap();
         }
-        for (id, holder) in &self.reference.living {
-            let Ok(again) = restored.create(*holder) else { continue };
+        let pushed = self.reference.living.iter().filter_map(|(id, holder)| Some((id, restored.create(*holder).ok()?)));
+        for (id, again) in Vec::from_iter(pushed) {
             for (object, now) in self.reference.objects.iter().zip(restored.observe(&[again])) {
                 ensure(
                     !object.sets.restricted.contains(id) || !now.restricted.is_empty(),

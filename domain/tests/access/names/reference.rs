@@ -124,7 +124,11 @@ impl Reference {
                 now[at].granted.iter().all(|id| self.may_have(*id, &had, earlier)),
                 "an old file admits a stranger",
             )?;
-            let is_in_scope = |id: &Id| !names.iter().any(|name| is_elsewhere(name, self.living[id].directory));
+            // A directory in a name also leaves out whoever only shares a restriction with somebody elsewhere.
+            let is_in_scope = |id: &Id| {
+                let mut same = self.history.iter().filter(|(other, _)| self.original(*other) == self.original(*id));
+                !same.any(|(_, holder)| names.iter().any(|name| is_elsewhere(name, holder.directory)))
+            };
             let mut covered = self.alive(&earlier.sets.restricted).into_iter().filter(is_in_scope);
             ensure(
                 covered.all(|id| now[at].restricted.contains(&id) || self.released.contains(&id)),
@@ -178,13 +182,16 @@ impl Reference {
     }
 
     /// An administrator has said that two holders are different, which ends the promises about earlier files.
-    pub fn settled_as_different(&mut self, later: Id, now: &[Sets; 2]) -> Verdict {
+    pub fn settled_as_different(&mut self, earlier: Id, later: Id, now: &[Sets; 2]) -> Verdict {
         for (File { sets: before, .. }, now) in self.objects.iter().zip(now) {
             let was_same = |id: &Id| self.original(*id) == self.original(later);
             ensure(now.granted.difference(&before.granted).all(was_same), "settling as different has given access")?;
             ensure(before.granted.difference(&now.granted).all(was_same), "settling has shut out a third")?;
         }
-        self.released.insert(later);
+        self.released.extend([earlier, later]);
+        // A deleted group's place is empty again.
+        let last = self.history.iter().rev().find(|(id, _)| *id == earlier && !self.living.contains_key(id));
+        self.deleted_groups.extend(last.filter(|_| self.originals.contains_key(&later)));
         (self.files, self.given_up) = Default::default();
         self.observe(now);
         Ok(())
