@@ -18,7 +18,8 @@ mod health;
 mod held;
 mod instances;
 mod internet;
-pub mod offline;
+pub mod locations;
+mod offline;
 mod parked;
 mod probe;
 mod query;
@@ -150,13 +151,15 @@ async fn serve(service: &Service, config: Valid, inherited: Option<io::Result<Ha
     let grants = jobs::start(Job::restarting("offline-access", state, |(role, over)| offline::run(role, over)));
     let state = (role.clone(), over.clone());
     let internet = jobs::start(Job::restarting("internet", state, |(role, over)| internet::run(role, over)));
+    let state = (role.clone(), over.clone());
+    let lookups = jobs::start(Job::restarting("server-addresses", state, |(role, over)| locations::run(role, over)));
     let life = async {
         role.end.replaced.run_until_cancelled(service.run(&role, health)).await;
         let is_restart = role.restart.is_cancelled() && !service.signals.stop.is_cancelled();
         role.wind_down(is_restart).await;
         over.cancel();
         // All these tasks end on `over`.
-        let _ = tokio::join!(checks, grants, internet, supervisor);
+        let _ = tokio::join!(checks, grants, internet, lookups, supervisor);
         if is_restart && let Err(error) = descriptor_store::put(&handover::collect(&role).await) {
             warn!(%error, "cannot hand sessions over: resetting them");
         }
@@ -209,6 +212,7 @@ struct Role {
     health: Health,
     block_lists: Arc<BlockLists>,
     reserved: internet::Reserved,
+    watched: locations::Watched,
     offline: offline::Offline,
     closed_ports: udp::ClosedPorts,
     /// Cancelled once brokers should prefer other connectors.
@@ -247,6 +251,7 @@ impl Role {
             health: Health::default(),
             block_lists,
             reserved: internet::Reserved::default(),
+            watched: locations::Watched::default(),
             offline: offline::Offline::open(&end),
             config: ArcSwap::from_pointee(config),
             end,
@@ -336,6 +341,7 @@ impl Role {
                 Event::Targets(mut targets) => {
                     self.reserved.set_hosts(std::mem::take(&mut targets.private_hosts));
                     self.offline.set_wanted(link.broker.node, targets.offline);
+                    self.watched.take(link.broker.node, &mut targets);
                     self.health.take(&link, targets);
                 }
                 Event::Rules(_) | Event::Spare(_) => {}
@@ -349,6 +355,7 @@ impl Role {
                 Event::Detached => {
                     self.parked.forget(link.broker.node);
                     self.health.forget(link.broker.node);
+                    self.watched.forget(link.broker.node);
                     self.offline.set_wanted(link.broker.node, false);
                 }
             }

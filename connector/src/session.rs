@@ -30,8 +30,6 @@ use super::{Entry, Role, instances, internet, parked, reports, session_id, spare
 
 /// Longest time for opening the application and the hop, whatever deadline the broker sets.
 const READY_MAX: Duration = Duration::from_secs(2);
-/// Less than a broker waits for the answer to a `Dial`.
-const COMPARE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest wait for a new broker to be listed: the broker that requests the session may give up after 500 ms.
 const LISTED_WAIT: Duration = Duration::from_millis(400);
 
@@ -145,11 +143,7 @@ async fn continue_session(role: &Role, link: &Link, request: &Request, leg: &Leg
         role.spares.unstarted.bar(&request.presenter, request.session as u64);
     }
     let answer = match &ready {
-        Ok((held, ..)) => {
-            let address = held.address();
-            let DialAnswer { elsewhere, same_server, .. } = compare(role, request, &address).await;
-            DialAnswer { address, elsewhere, same_server, taken: Some(held.taken()), ..answer }
-        }
+        Ok((held, ..)) => DialAnswer { address: held.address(), taken: Some(held.taken()), ..answer },
         Err(code) => DialAnswer { code: *code as u32, ..answer },
     };
     // Fails only if the stream has ended.
@@ -207,8 +201,6 @@ pub(super) struct Request {
     internet: Option<internet::Destination>,
     /// The networks that the host must resolve to; any if empty.
     confined_to: Vec<IpNet>,
-    /// Names that the broker wants compared with the address of the application.
-    compare: Vec<String>,
     /// The address of the user or workload.
     source: Option<IpAddr>,
     /// Who keeps one instance, if the application is balanced.
@@ -252,7 +244,6 @@ impl Request {
                 .map(|text| text.parse::<IpNet>())
                 .collect::<Result<_, _>>()
                 .map_err(|_| "confined_to")?,
-            compare: dial.compare,
             source: dial.source.parse().ok(),
             // All anonymous callers of an application are one principal.
             balanced_for: dial.balance.then_some(if dial.principal.starts_with("anonymous/") {
@@ -309,8 +300,7 @@ async fn join(role: &Role, link: &Link, request: &Request, entry: &Entry, counts
     }
     let address = entry.address.get().map(|address| address.ip().to_string()).unwrap_or_default();
     let taken = request.leg.as_ref().map(|_| LegTaken::default());
-    let compared = compare(role, request, &address).await;
-    let answer = DialAnswer { session, app_rtt_us, address: address.clone(), taken, ..compared };
+    let answer = DialAnswer { session, app_rtt_us, address: address.clone(), taken, ..DialAnswer::default() };
     // Fails only if the stream has ended.
     let _ = link.send(from_end::Message::DialAnswer(answer)).await;
     let is_expected = |frame: &Frame| matches!(frame, Frame::Start(start) if request.agrees_with(start));
@@ -343,24 +333,6 @@ async fn join(role: &Role, link: &Link, request: &Request, entry: &Entry, counts
     debug!(%ended, "resetting both sides");
     dial::reset_on_close(hop.get_ref().0.tcp());
     Outcome::Ended(if matches!(ended, Ended::Cut) { entry.cut_code() } else { ended.code() })
-}
-
-/// Sorts the names that the broker wants compared by whether they resolve to the session's address. Leaves out those
-/// that do not resolve in time.
-async fn compare(role: &Role, request: &Request, address: &str) -> DialAnswer {
-    let mut answer = DialAnswer::default();
-    let Some(own) = address.parse::<IpAddr>().ok().filter(|_| !request.compare.is_empty()) else { return answer };
-    let resolve = async |name: &String| {
-        let host = Host::parse(name).ok()?;
-        let found = timeout(COMPARE_TIMEOUT, role.resolve(&host, request.port)).await.ok()?.ok()?;
-        let is_same = found.iter().any(|it| it.ip().to_canonical() == own.to_canonical());
-        (!found.is_empty()).then(|| (name.clone(), is_same))
-    };
-    let resolved = Box::pin(futures::future::join_all(request.compare.iter().map(resolve))).await;
-    for (name, is_same) in resolved.into_iter().flatten() {
-        if is_same { &mut answer.same_server } else { &mut answer.elsewhere }.push(name);
-    }
-    answer
 }
 
 /// Checks the allow list, then opens the application and the hop at the same time.

@@ -264,7 +264,7 @@ fn posture_file(agent: &Path) -> String {
 fn directory_file(issuer: &str) -> String {
     format!(
         "kind: Directory\nname: demo\ndomains: [{TRUST_DOMAIN}]\nissuer: {issuer}\nclient_id: {}\n\
-         client_secret: {{file: client-secret}}\nenrol: code\n",
+         client_secret: {{file: client-secret}}\nenrol: code\ncodes: sign_in\n",
         identity::CLIENT.0
     )
 }

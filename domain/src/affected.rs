@@ -23,7 +23,7 @@ pub struct Affected {
     pub identities: BTreeSet<Subject>,
     /// The sessions of these SPIFFE IDs, of which a certificate was revoked.
     pub certificates: BTreeSet<String>,
-    /// Set if policies or segments have changed: the connector groups of those segments.
+    /// Set if policies or segments have changed: the connector groups whose targets may differ.
     pub connector_groups: Option<BTreeSet<Id>>,
     /// An identity may no longer be valid, so control streams must be checked too.
     pub revokes: bool,
@@ -32,6 +32,8 @@ pub struct Affected {
     renamed: BTreeSet<Id>,
     /// A directory has begun to push groups, which replace its provider's claim.
     replaces_claim: bool,
+    /// Host names whose addresses have changed.
+    relocated: BTreeSet<String>,
 }
 
 impl Affected {
@@ -57,11 +59,13 @@ impl Affected {
 
     /// Returns true if [`Self::complete`] must be called. Building the indexes of a state can take a while.
     pub fn needs_indexes(&self) -> bool {
-        !self.all && (!self.edits.is_empty() || !self.renamed.is_empty() || self.replaces_claim)
+        !self.all
+            && (!self.edits.is_empty() || !self.renamed.is_empty() || self.replaces_claim || !self.relocated.is_empty())
     }
 
     /// Adds the sessions that are affected through policies, given the indexes of the same state.
     pub fn complete(&mut self, state: &State, segments: &SegmentIndex, policies: &PolicyIndex) {
+        self.all |= self.relocated.iter().any(|name| crate::policy::is_near_restriction(segments, policies, name));
         if policies.reads_group_names() {
             self.all |= self.replaces_claim;
             self.principals.extend(self.renamed.iter().flat_map(|group| members(state, *group)).map(Principal::User));
@@ -70,7 +74,8 @@ impl Affected {
             match std::mem::take(&mut self.edits).audience(state, segments, policies) {
                 Some(audience) => {
                     self.principals.extend(audience.principals);
-                    self.connector_groups = Some(audience.connector_groups);
+                    let all = state.ids(Table::ConnectorGroup).take_while(|_| audience.has_restrictions);
+                    self.connector_groups = Some(all.chain(audience.connector_groups).collect());
                 }
                 None => self.all = true,
             }
@@ -83,6 +88,7 @@ impl Affected {
         self.all
             || self.revokes
             || self.replaces_claim
+            || !self.relocated.is_empty()
             || has_identities
             || (!self.edits.is_empty() && self.edits.concern(state, applications))
     }
@@ -131,6 +137,7 @@ impl Affected {
             | Event::WebApplicationPut(_)
             | Event::HolderPut(_)
             | Event::ClusterPut(_) => self.all = true,
+            Event::LocationPut(row) => drop(self.relocated.insert(row.name.clone())),
             Event::UserPut(user) => self.user(user.id()),
             Event::MembersChanged(changed) => {
                 let numbers = changed.added.iter().chain(&changed.removed);
@@ -233,6 +240,7 @@ impl Affected {
                 | Table::Cursor
                 | Table::LoginCode
                 | Table::Bar
+                | Table::Location
                 | Table::Account
                 | Table::WebCertificate
                 | Table::ServerKey

@@ -49,9 +49,7 @@ impl Deletion {
             Some(own) => !own.networks.is_empty() || covers(own, other) || covers(other, own),
             None => other.groups.iter().any(|name| target.is(Kind::SegmentGroup, name)),
         });
-        let wider = others.iter().filter(|it| {
-            own.is_some_and(|own| it.internet == own.internet && !it.exit && !own.exit && covers(it, own))
-        });
+        let wider = others.iter().filter(|other| own.is_some_and(|own| Self::takes_over(other, own)));
         let wider = wider.map(|other| other.name.clone()).collect();
         let mut deletion = Self { deletes: vec![key.clone()], wider, ..Self::default() };
         for object in objects {
@@ -64,6 +62,11 @@ impl Deletion {
             }
         }
         deletion
+    }
+
+    /// Returns true if an application's policies would decide about a host of another one, once that is deleted.
+    pub fn takes_over(wider: &Segment, deleted: &Segment) -> bool {
+        wider.internet == deleted.internet && !wider.exit && !deleted.exit && covers(wider, deleted)
     }
 
     /// Why the deletion cannot be made, if it has blockers.

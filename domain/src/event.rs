@@ -32,7 +32,7 @@ pub struct Envelope {
     /// What happened.
     #[prost(
         oneof = "Event",
-        tags = "80, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 64, 70, 81, 82, 83, 84, 85"
+        tags = "80, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 64, 70, 81, 82, 83, 84, 85, 86"
     )]
     pub event: Option<Event>,
 }
@@ -215,6 +215,9 @@ pub enum Event {
     /// An administrator settled a name. Renames and deletions change the register without this event.
     #[prost(message, tag = "85")]
     HolderPut(rows::Holder),
+    /// The addresses of a host name.
+    #[prost(message, tag = "86")]
+    LocationPut(rows::Location),
 }
 
 /// An object was deleted.

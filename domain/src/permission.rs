@@ -2,7 +2,7 @@
 
 use crate::command::{Actor, ActorKind, Rejected, RejectedCode};
 use crate::id::Id;
-use crate::rows::{Account, AdminRole, Login, Token, User};
+use crate::rows::{Account, AdminRole, Login, Maker, Token, User};
 use crate::state::State;
 
 /// Something that an administrator may be allowed to do.
@@ -70,6 +70,15 @@ impl State {
     ///
     /// **Errors** with the reason if not.
     pub fn need(&self, actor: &Actor, permission: Permission) -> Result<(), Rejected> {
+        self.need_unsuspended(actor, permission)?;
+        // Enabling the only owner takes these.
+        let is_rescue =
+            |maker: &Maker| matches!(permission, Permission::Read | Permission::Disable) && self.is_only_owner(maker);
+        self.suspending_maker(actor).filter(|maker| !is_rescue(maker)).map_or(Ok(()), |maker| Err(maker.suspension()))
+    }
+
+    /// The same, as if no token were suspended.
+    pub(crate) fn need_unsuspended(&self, actor: &Actor, permission: Permission) -> Result<(), Rejected> {
         let permitted = match actor.kind {
             ActorKind::Token => {
                 let token = actor.id.and_then(|id| self.by_id::<Token>(id));

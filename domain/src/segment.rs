@@ -10,6 +10,7 @@
 //! the internet.
 
 mod exit;
+mod locations;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -76,8 +77,14 @@ pub struct Matched {
     pub internet: bool,
     /// The networks that its names must resolve to; any if empty.
     pub confined_to: Vec<IpNet>,
-    /// An administrator has disabled it.
+    /// It is disabled.
     pub disabled: bool,
+    /// Only a lead has disabled it.
+    pub disabled_by_lead: bool,
+    /// Restrictions on it do not cover its addresses.
+    pub shares_address: bool,
+    /// A team lead or a join rule may have chosen its hosts.
+    pub is_teams: bool,
 }
 
 /// A segment that has the host, and whether it matched.
@@ -112,14 +119,15 @@ pub enum Fate {
 pub struct SegmentIndex {
     revision: u64,
     lookup: Arc<Lookup>,
+    locations: Arc<locations::Locations>,
     /// Set in a view for the requests through an exit.
     exit: Option<exit::View>,
 }
 
 #[derive(Debug, Default)]
 struct Lookup {
-    /// The segments and zones that it was built from.
-    tables: [TableSnapshot; 2],
+    /// The segments, zones and web applications that it was built from.
+    tables: [TableSnapshot; 3],
     segments: Vec<Entry>,
     exact: BTreeMap<String, Vec<usize>>,
     below: BTreeMap<String, Vec<usize>>,
@@ -130,10 +138,14 @@ struct Lookup {
     exits: Vec<(usize, BTreeSet<Target>)>,
     /// Each zone, and whether it is set to `pass`.
     zones: BTreeMap<String, bool>,
-    /// The delegated segments that have host names, with those.
-    delegated: Vec<(usize, Vec<Pattern>)>,
-    /// The delegated segments that an administrator has disabled, with their single hosts and addresses.
-    blocked: Vec<(usize, Vec<Host>)>,
+    /// The private segments, by their own IDs and those of their groups.
+    private: BTreeMap<Id, Vec<usize>>,
+    /// Those of them that are disabled.
+    disabled: Vec<usize>,
+    /// The ports of those with a network, a wildcard or a team's name: these can lead to other applications' servers.
+    open_ports: BTreeSet<(i32, u32, u32)>,
+    /// Where web applications with `identity_headers` lead, each with its segment.
+    portal_only: Vec<(Endpoint, usize)>,
 }
 
 #[derive(Clone, Debug)]
@@ -147,6 +159,11 @@ struct Entry {
     connector_groups: Vec<Id>,
     internet: bool,
     disabled: bool,
+    disabled_by_lead: bool,
+    shares_address: bool,
+    is_teams: bool,
+    /// Its host names without wildcards.
+    names: Vec<String>,
 }
 
 impl Entry {
@@ -160,11 +177,10 @@ impl Entry {
             internet: self.internet,
             confined_to: self.confined_to.clone(),
             disabled: self.disabled,
+            disabled_by_lead: self.disabled_by_lead,
+            shares_address: self.shares_address,
+            is_teams: self.is_teams,
         }
-    }
-
-    fn is_sibling(&self, own: &Matched, endpoint: &Endpoint) -> bool {
-        self.confined_to == own.confined_to && self.has_port(endpoint.transport, endpoint.port)
     }
 
     fn has_port(&self, transport: Transport, port: u16) -> bool {
@@ -194,16 +210,14 @@ impl Lookup {
                 }
             }
         }
-        if !segment.confined_to.is_empty() && !segment.hosts.is_empty() {
-            self.delegated.push((at, segment.hosts.iter().filter_map(|host| Pattern::parse(host).ok()).collect()));
-        }
-        if !segment.confined_to.is_empty() && segment.disabled && !segment.disabled_by_lead {
-            let single = |target| match target {
-                Target::Host(Pattern::Exact(name)) => Some(Host::Name(name)),
-                Target::Network(it) if it.prefix_len() == it.max_prefix_len() => Some(Host::Address(it.addr())),
-                _ => None,
-            };
-            self.blocked.push((at, targets(&segment).into_iter().filter_map(single).collect()));
+        let names = Vec::from_iter(segment.hosts.iter().filter(|host| !host.starts_with('*')).cloned());
+        let is_teams = !segment.confined_to.is_empty() || !segment.published_by.is_empty();
+        if !segment.internet {
+            segment.groups.iter().chain(&segment.id).for_each(|id| self.private.entry(*id).or_default().push(at));
+            self.disabled.extend(segment.disabled.then_some(at));
+            if is_teams || !segment.networks.is_empty() || names.len() < segment.hosts.len() {
+                self.open_ports.extend(segment.ports.iter().map(|range| (range.transport, range.first, range.last)));
+            }
         }
         self.segments.push(Entry {
             id: segment.id(),
@@ -215,6 +229,10 @@ impl Lookup {
             connector_groups: segment.connector_groups,
             internet: segment.internet,
             disabled: segment.disabled,
+            disabled_by_lead: segment.disabled_by_lead,
+            shares_address: segment.shares_address,
+            is_teams,
+            names,
         });
     }
 }
@@ -228,14 +246,16 @@ impl SegmentIndex {
     /// The index of another state. Takes no time if segments and zones are unchanged.
     pub fn rebuild(&self, state: &State) -> Self {
         let revision = crate::policy::revision(state);
-        let tables = [Table::Segment, Table::Zone].map(|table| state.snapshot_of(table));
+        let tables = [Table::Segment, Table::Zone, Table::WebApplication].map(|table| state.snapshot_of(table));
+        let locations = self.locations_of(state);
         if self.lookup.tables.iter().zip(&tables).all(|(then, now)| then.is_same(now)) {
-            return Self { revision, lookup: self.lookup.clone(), exit: None };
+            return Self { revision, lookup: self.lookup.clone(), locations, exit: None };
         }
         let zones = state.rows::<rows::Zone>().map(|zone| (zone.name, zone.pass)).collect();
         let mut lookup = Lookup { tables, zones, ..Lookup::default() };
         state.rows().for_each(|segment| lookup.insert(segment));
-        Self { revision, lookup: Arc::new(lookup), exit: None }
+        lookup.reserve_for_portals(state);
+        Self { revision, lookup: Arc::new(lookup), locations, exit: None }
     }
 
     /// The policy revision that the index was built from.
@@ -279,46 +299,6 @@ impl SegmentIndex {
     pub fn covering_any_address(&self, endpoint: &Endpoint, matched: &[Matched]) -> Vec<Matched> {
         let levels = self.lookup.networks.iter().map(|(network, level)| (network.to_string(), &level[..]));
         self.covering_in(levels.collect(), endpoint, matched, false)
-    }
-
-    /// The segments with the same allotment as `own` and with the endpoint's port, each with its host names. Only those
-    /// that are `chosen` by their ID or that of one of their groups.
-    pub(crate) fn siblings(
-        &self,
-        own: &Matched,
-        endpoint: &Endpoint,
-        chosen: impl Fn(Id) -> bool,
-    ) -> Vec<(Matched, &[Pattern])> {
-        let entries = self.lookup.delegated.iter().map(|(at, hosts)| (&self.lookup.segments[*at], &hosts[..]));
-        let is_sibling = |entry: &Entry| {
-            entry.is_sibling(own, endpoint) && entry.groups.iter().chain([&entry.id]).any(|id| chosen(*id))
-        };
-        let siblings = entries.filter(|(entry, _)| is_sibling(entry));
-        siblings.map(|(entry, hosts)| (entry.matched_by(crate::policy::SAME_SERVER.to_owned()), hosts)).collect()
-    }
-
-    /// The host names, without wildcards, of the segments that have the same allotment as `own` and the endpoint's port.
-    pub(crate) fn sibling_names<'a>(&'a self, own: &Matched, endpoint: &Endpoint) -> impl Iterator<Item = &'a String> {
-        let is_sibling = move |at: usize| self.lookup.segments[at].is_sibling(own, endpoint);
-        let hosts = self.lookup.delegated.iter().filter(move |(at, _)| is_sibling(*at)).flat_map(|(_, hosts)| hosts);
-        hosts.filter_map(|host| if let Pattern::Exact(name) = host { Some(name) } else { None })
-    }
-
-    /// The segments among those that an administrator has disabled, each with its single hosts and addresses.
-    pub(crate) fn blocked_siblings<'a>(
-        &'a self,
-        own: &Matched,
-        endpoint: &Endpoint,
-    ) -> impl Iterator<Item = (Matched, &'a [Host])> {
-        let entries = self.lookup.blocked.iter().map(|(at, hosts)| (&self.lookup.segments[*at], &hosts[..]));
-        let siblings = entries.filter(move |(entry, _)| entry.is_sibling(own, endpoint));
-        siblings.map(|(entry, hosts)| (entry.matched_by(crate::policy::SAME_SERVER.to_owned()), hosts))
-    }
-
-    /// Returns true if one of these segments or segment groups has a delegated host name.
-    pub(crate) fn has_delegated_name(&self, ids: &[Id]) -> bool {
-        let entries = self.lookup.delegated.iter().map(|(at, _)| &self.lookup.segments[*at]);
-        entries.flat_map(|entry| entry.groups.iter().chain([&entry.id])).any(|id| ids.contains(id))
     }
 
     fn covering_in(
@@ -574,7 +554,7 @@ mod tests {
     fn index(segments: &[rows::Segment]) -> SegmentIndex {
         let mut lookup = Lookup::default();
         segments.iter().cloned().for_each(|segment| lookup.insert(segment));
-        SegmentIndex { exit: None, revision: 0, lookup: lookup.into() }
+        SegmentIndex { lookup: lookup.into(), ..SegmentIndex::default() }
     }
 
     fn endpoint(host: &str, port: u16) -> Endpoint {

@@ -13,6 +13,7 @@ mod organisation;
 mod portal;
 mod posture;
 mod receiver;
+mod restrictions;
 mod rule;
 mod site;
 mod software;
@@ -153,10 +154,32 @@ impl Object {
     /// Takes from the stored object the fields that keep their values if a file omits them, for comparing the two.
     #[must_use]
     pub fn with_omitted(mut self, stored: Option<&Self>) -> Self {
+        if let Some(stored) = stored {
+            self.keep_restrictions(stored, false);
+        }
+        if let (Self::Group(new), Some(Self::Group(old))) = (&mut self, stored) {
+            for (name, date) in old.expires.iter().filter(|(name, _)| new.users.contains(name)) {
+                new.expires.entry(name.clone()).or_insert_with(|| date.clone());
+            }
+        }
+        self.with_loosened(stored)
+    }
+
+    /// The same for a transaction that may loosen restrictions.
+    #[must_use]
+    pub fn with_loosened(mut self, stored: Option<&Self>) -> Self {
+        self.drop_loosening_words();
         match (&mut self, stored) {
-            (Self::Group(new), Some(Self::Group(old))) => new.prune = new.prune.or(old.prune),
-            (Self::Segment(new), Some(Self::Segment(old))) if new.groups == old.groups => {
-                new.delegated_to.clone_from(&old.delegated_to);
+            (Self::Group(new), Some(Self::Group(old))) => {
+                new.prune = new.prune.or(old.prune);
+                new.expires.retain(|_, date| date != crate::end_date::NEVER);
+            }
+            (Self::Segment(new), Some(Self::Segment(old))) => {
+                new.idle_timeout_s.get_or_insert(0);
+                new.absolute_timeout_s.get_or_insert(0);
+                if new.groups == old.groups {
+                    new.delegated_to.clone_from(&old.delegated_to);
+                }
             }
             _ => {}
         }
@@ -325,7 +348,8 @@ pub struct Group {
     #[serde(default)]
     #[prost(string, repeated, tag = "2")]
     pub users: Vec<String>,
-    /// End dates of members, by their names in `users`: the last day in UTC, or a time in RFC 3339.
+    /// End dates of members, by their names in `users`: the last day in UTC, a time in RFC 3339, or `never`.
+    /// A date that is omitted stays as it is.
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(btree_map = "string, string", tag = "40")]
     pub expires: BTreeMap<String, String>,
@@ -370,6 +394,11 @@ pub struct Segment {
     #[serde(default)]
     #[prost(bool, tag = "6")]
     pub inclusive: bool,
+    /// Other applications have the same addresses and ports, as behind an ingress. Denying or disabling this one then does not
+    /// close its addresses.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(bool, tag = "44")]
+    pub shares_address: bool,
     /// Names of the connector groups that reach it. Optional with `internet`: traffic then leaves from the gateway.
     #[serde(default)]
     #[prost(string, repeated, tag = "7")]
@@ -378,14 +407,14 @@ pub struct Segment {
     #[serde(default)]
     #[prost(string, repeated, tag = "8")]
     pub groups: Vec<String>,
-    /// Close a session after this long without traffic, in seconds; 0 means never.
-    #[serde(default)]
-    #[prost(uint32, tag = "9")]
-    pub idle_timeout_s: u32,
-    /// Close a session after this long, in seconds; 0 means never.
-    #[serde(default)]
-    #[prost(uint32, tag = "10")]
-    pub absolute_timeout_s: u32,
+    /// Close a session after this long without traffic, in seconds; 0 means never. If omitted, it stays as it is.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(uint32, optional, tag = "9")]
+    pub idle_timeout_s: Option<u32>,
+    /// Close a session after this long, in seconds; 0 means never. If omitted, it stays as it is.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(uint32, optional, tag = "10")]
+    pub absolute_timeout_s: Option<u32>,
     /// When connectors run health checks on the application; `always` if omitted.
     #[serde(default, with = "Named::<HealthChecks>", skip_serializing_if = "is_default")]
     #[schema(value_type = HealthChecks)]
@@ -526,6 +555,25 @@ impl<E: TryFrom<i32> + Into<i32> + Default> Named<E> {
     }
 }
 
+/// The same for a field that can be omitted.
+struct NamedOption<E>(PhantomData<E>);
+
+impl<E: TryFrom<i32> + Into<i32> + Default> NamedOption<E> {
+    fn serialize<S: Serializer>(number: &Option<i32>, serializer: S) -> Result<S::Ok, S::Error>
+    where
+        E: Serialize,
+    {
+        Named::<E>::serialize(&number.unwrap_or_default(), serializer)
+    }
+
+    fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<i32>, D::Error>
+    where
+        E: Deserialize<'de>,
+    {
+        Named::<E>::deserialize(deserializer).map(Some)
+    }
+}
+
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
@@ -558,7 +606,8 @@ pub struct Policy {
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(message, repeated, tag = "6")]
     pub tests: Vec<Expected>,
-    /// End date: the last day in UTC, such as `2030-03-31`, or a time in RFC 3339.
+    /// End date: the last day in UTC, such as `2030-03-31`, a time in RFC 3339, or `never`. An allow rule that omits it
+    /// keeps its date.
     #[serde(default, deserialize_with = "rule::date", skip_serializing_if = "is_default")]
     #[prost(string, tag = "40")]
     pub expires: String,

@@ -227,8 +227,8 @@ pub fn segment(name: &str, host: &str, port: &str) -> ApplyPut {
         inclusive: false,
         connector_groups: vec!["g".into()],
         groups: vec![],
-        idle_timeout_s: 0,
-        absolute_timeout_s: 0,
+        idle_timeout_s: Some(0),
+        absolute_timeout_s: Some(0),
         ..spec::Segment::default()
     }))
 }

@@ -81,7 +81,7 @@ impl Shop {
         }
         wait("the provider", || http_get(address, "/control/nothing").is_some());
         let settings = format!(
-            "kind: Directory\nname: people\nissuer: http://{address}\nclient_id: selvedge\nclient_secret: {{env: OIDC_SECRET}}\n{more}"
+            "kind: Directory\nname: people\nissuer: http://{address}\nclient_id: selvedge\nclient_secret: {{env: OIDC_SECRET}}\ncodes: sign_in\n{more}"
         );
         wait("the cluster's first key", || self.deployment.apply(&settings).status.success());
         (self, address)

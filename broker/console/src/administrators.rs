@@ -42,7 +42,7 @@ pub(super) async fn page(visitor: Visitor) -> Result<Response, Response> {
     });
     let may_own = visitor.may(Permission::Own);
     let groups = groups.groups.into_iter().map(|group| {
-        let warning = "The group's members lose the role immediately. Tokens that they created stay valid.";
+        let warning = "The group's members lose the role immediately. Join tokens that they created are suspended until somebody adopts them.";
         let act =
             Act { action: "remove-role", subject: group.id.clone(), label: "Remove", warning, back: PATH.to_owned() };
         Row {

@@ -112,7 +112,7 @@ fn heading(kind: Kind) -> (&'static str, &'static [&'static str]) {
 fn cells(object: &Object) -> Vec<String> {
     match object {
         Object::Organisation(own) => {
-            let [logo, approval, recovery] = [!own.logo.is_empty(), own.approve_devices, own.password_recovery]
+            let [logo, approval, recovery] = [!own.logo.is_empty(), own.approve_devices(), own.password_recovery]
                 .map(|is_set| if is_set { "Yes" } else { "No" }.to_owned());
             vec![logo, own.help.clone(), own.title().to_owned(), approval, recovery]
         }

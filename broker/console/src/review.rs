@@ -358,6 +358,9 @@ impl Draft {
             objects,
             deletes,
             dry_run,
+            // A form has every field, and the review shows who gains.
+            loosen: !self.form.is_empty() && self.restores.is_empty(),
+            confirm_deletes: true,
             reason: self.reason.trim().to_owned(),
             ..ApplyRequest::default()
         };
@@ -415,7 +418,12 @@ async fn examined(visitor: &Visitor, draft: &Draft) -> Result<(u64, Review), Ref
             ("created", after) => (None, after),
             ("changed", Some(after)) => {
                 let stored = with_key(&before, &renamed.unwrap_or(key));
-                (stored.clone(), Some(after.with_omitted(stored.as_ref())))
+                let after = if change.loosen {
+                    after.with_loosened(stored.as_ref())
+                } else {
+                    after.with_omitted(stored.as_ref())
+                };
+                (stored, Some(after))
             }
             _ => (None, None),
         };

@@ -33,6 +33,9 @@ pub struct Indexes {
 
 impl Indexes {
     fn are_of(&self, state: &State) -> bool {
+        if !self.segments.has_locations_of(state) {
+            return false;
+        }
         if let (Some(before), Some(now)) = (&self.cluster, state.stored(Table::Cluster, &[]))
             && Arc::ptr_eq(before, now)
         {

@@ -191,6 +191,7 @@ pub struct Edge {
     refused_phones: pace::Pace,
     too_old_logged: pace::Pace,
     sightings: sightings::Pending,
+    locations: roles::locations::Pending,
     strangers: strangers::Counted,
     denials: denials::Recent,
     /// Refusals for lack of a quorum. They have their own limit, so that they cannot hide a denial.
@@ -279,6 +280,7 @@ impl Edge {
             too_old_logged: pace::Pace::new(control::TOO_OLD_LOG_INTERVAL),
             refused_phones: pace::Pace::new(roles::phones::REFUSAL_RECORD_INTERVAL),
             sightings: sightings::Pending::default(),
+            locations: roles::locations::Pending::default(),
             strangers: strangers::Counted::default(),
             denials: denials::Recent::default(),
             outage_refusals: denials::Recent::default(),
@@ -311,11 +313,12 @@ impl Edge {
     }
 
     /// The jobs that also run on a broker whose edge listener is off.
-    pub fn jobs(self: &Arc<Self>) -> [Job; 11] {
+    pub fn jobs(self: &Arc<Self>) -> [Job; 12] {
         let availability = |edge: Arc<Self>| availability::run(edge.routing.clone(), edge.ground.clone());
         [
             Job::restarting("load-probe", self.clone(), Self::probe_load),
             Job::restarting("device-sightings", self.clone(), sightings::record),
+            Job::restarting("server-addresses", self.clone(), roles::locations::record),
             Job::restarting("broker-exchange", self.clone(), exchange::run),
             Job::restarting("connector-availability", self.clone(), availability),
             Job::restarting("broker-list", self.clone(), push::keep_list),

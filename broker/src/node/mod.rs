@@ -365,6 +365,7 @@ impl Broker {
             public_url: config.login_url(),
             offline_file,
         });
+        edge.recall_recent_states(|state| cluster.history(state));
         hook.set(edge.clone());
         for job in edge.jobs() {
             runner.start(job);

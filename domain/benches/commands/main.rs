@@ -104,6 +104,7 @@ fn is_measured(body: &Body) -> bool {
         | RemoveEnded(_)
         | Availability(_)
         | RecordSightings(_)
+        | Locate(_)
         | RecordAlerts(_)
         | CutSessions(_)
         | ReportFacts(_)

@@ -49,7 +49,7 @@ fn listing(table: Table) -> Option<(&'static str, &'static [&'static str])> {
         }
         T::Login | T::LoginCode | T::PortalToken | T::Readmission | T::RecentLogout | T::Token => return None,
         // Machines and device managers report them again.
-        T::Availability | T::DeviceFacts | T::Inventory | T::OfflineGrant | T::Sighting => return None,
+        T::Availability | T::DeviceFacts | T::Inventory | T::Location | T::OfflineGrant | T::Sighting => return None,
         // No change to these takes anybody's access away.
         T::Address | T::Channel | T::Client | T::ClientOutcomes | T::Cluster | T::Cursor | T::Idempotency => {
             return None;

@@ -227,6 +227,7 @@ macro_rules! listed {
                 | Event::EpochBegan(_)
                 | Event::SecretKeyGone(_)
                 | Event::AddressPut(_)
+                | Event::LocationPut(_)
                 | Event::WebCertificatePut(_) => None,
             }
         }

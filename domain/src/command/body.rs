@@ -321,6 +321,9 @@ pub enum Body {
     /// Says that holders of a name are the same or different, or frees a name.
     #[prost(message, tag = "208")]
     SettleNames(SettleNames),
+    /// Stores the addresses that connectors have found for host names.
+    #[prost(message, tag = "209")]
+    Locate(super::Locate),
     /// Renames an administrator token.
     #[cfg(feature = "next")]
     #[prost(message, tag = "1000")]
@@ -359,6 +362,7 @@ impl Body {
             Self::ShareChallenge(_)
             | Self::ReportRollback(_)
             | Self::RecordSightings(_)
+            | Self::Locate(_)
             | Self::GrantOffline(_)
             | Self::CreatePortalToken(CreatePortalToken { login: Some(_), .. })
             | Self::RevokePortalToken(RevokePortalToken { login: Some(_), .. }) => Some(BrokerRole::Edge),

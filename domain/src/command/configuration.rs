@@ -27,6 +27,9 @@ pub struct Apply {
     /// It comes from a form or command: a name that an object gains means whoever is called that now.
     #[prost(bool, tag = "7")]
     pub picks_living: bool,
+    /// The author has confirmed that omitted fields, deletions and a rollback may loosen restrictions.
+    #[prost(bool, tag = "60")]
+    pub loosens: bool,
     /// Objects to rename, disable or enable.
     #[prost(message, repeated, tag = "20")]
     pub edits: Vec<spec::Edit>,

@@ -14,6 +14,9 @@ pub struct SettleNames {
     /// Names to forget.
     #[prost(message, repeated, tag = "3")]
     pub free: Vec<FreeName>,
+    /// Each later holder is a user who stops counting as a former member of the earlier one, a group.
+    #[prost(message, repeated, tag = "4")]
+    pub released: Vec<HolderPair>,
 }
 
 /// Two users, groups or workloads.

@@ -20,8 +20,8 @@ fn samples() -> Vec<Body> {
         inclusive: true,
         connector_groups: vec![text("eu")],
         groups: vec![text("sales")],
-        idle_timeout_s: 600,
-        absolute_timeout_s: 86_400,
+        idle_timeout_s: Some(600),
+        absolute_timeout_s: Some(86_400),
         ..spec::Segment::default()
     };
     let compiled = CompiledPolicy {

@@ -63,12 +63,14 @@ pub(crate) struct Draft<'a> {
     begun: Begun,
     /// Read for its limits on first use: no command reads a limit after changing one.
     limits: OnceCell<rows::Cluster>,
-    /// Set if the actor is a token, and the administrator who created it has left.
+    /// Set if the actor is a directory, and the administrator who created its token has left.
     departed_maker: Option<rows::Maker>,
     /// Set while a lead changes the configuration.
     scope: Option<crate::scope::Scope>,
     /// See [`crate::command::Apply::picks_living`].
     picks_living: bool,
+    /// See [`crate::command::Apply::loosens`].
+    loosens: bool,
     /// The places among this command's row changes of those that belong to no revision.
     unrevised: BTreeSet<usize>,
 }
@@ -111,6 +113,7 @@ impl<'a> Draft<'a> {
             departed_maker: None,
             scope: None,
             picks_living: false,
+            loosens: false,
             unrevised: BTreeSet::new(),
         }
     }
@@ -162,6 +165,7 @@ impl<'a> Draft<'a> {
         let id = self.next_id();
         // Read before the event, which may delete the login.
         let (actor, actor_id) = self.author();
+        register::former_members::follow(self, &event);
         let first_change = self.changes.before.len();
         self.evolve(&event);
         // A deletion removes the rows that depend on the object first.
@@ -344,6 +348,7 @@ impl<'a> Draft<'a> {
             Event::WebCertificatePut(row) => self.put(row),
             Event::ServerKeyPut(row) => self.put(row),
             Event::HolderPut(row) => self.put(row),
+            Event::LocationPut(row) => self.put(row),
             Event::PortalTokenPut(row) => self.put(row),
             Event::JoinRulePut(row) => self.put(row),
             Event::ChannelPut(row) => {
@@ -514,7 +519,8 @@ impl<'a> Draft<'a> {
     }
 
     fn need(&self, permission: Permission) -> Result<(), Rejected> {
-        self.state.need(&self.actor, permission)
+        // `leaver::guarded` has refused a suspended token.
+        self.state.need_unsuspended(&self.actor, permission)
     }
 
     /// Checks that the actor has every permission of a role; `what` says what needs them.
@@ -661,6 +667,7 @@ fn dispatch(draft: &mut Draft, body: &Body) -> Result<(), Rejected> {
         Body::SwitchServerKey(id) => cluster::server_key::switch(draft, *id),
         Body::DropServerKey(id) => cluster::server_key::drop_key(draft, *id),
         Body::SettleNames(settle) => register::settle::settle(draft, settle),
+        Body::Locate(locate) => policy::location::locate(draft, locate),
         Body::UseAccount(used) => account::record_use(draft, used),
         Body::RecordMail(mail) => invitation_mail::record(draft, mail),
         Body::ChangeCa(change) => ca::change(draft, change),

@@ -24,6 +24,9 @@ pub use saved::{Saved, between, in_fields};
 pub use schedule::Schedule;
 pub use warnings::warnings;
 
+/// In a file, removes an end date.
+pub const NEVER: &str = "never";
+
 /// Text that is not an end date.
 #[derive(Debug, thiserror::Error)]
 #[error("`{0}` is not a valid end date: write a day or a time, such as `2030-03-31` or `2030-03-31T18:00:00+02:00`")]

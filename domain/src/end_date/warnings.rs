@@ -7,9 +7,9 @@ use crate::State;
 use crate::rows::{Account, AdminRole, Group, Policy, Row, User};
 use crate::words::some_of;
 
-/// Warns of denies that will be lifted, of dates that are dropped or have passed, and of a cluster without administrators.
+/// Warns of denies that will be lifted, of dates that have passed, and of a cluster without administrators.
 pub fn warnings(before: &State, after: &State) -> Vec<String> {
-    let mut all = Vec::from_iter(changed::<Policy>(before, after).iter().filter_map(|it| of_policy(before, after, it)));
+    let mut all = Vec::from_iter(changed::<Policy>(before, after).iter().filter_map(|it| of_policy(after, it)));
     for group in changed::<Group>(before, after).iter().filter(|group| !group.is_pushed()) {
         all.extend(of_group(before, after, group));
     }
@@ -24,7 +24,7 @@ fn changed<R: Row>(before: &State, after: &State) -> Vec<R> {
     after.snapshot_of(R::TABLE).rows_not_in(&before.snapshot_of(R::TABLE))
 }
 
-fn of_policy(before: &State, after: &State, policy: &Policy) -> Option<String> {
+fn of_policy(after: &State, policy: &Policy) -> Option<String> {
     let name = &policy.name;
     let date = text(policy.expires_ms);
     if policy.expired {
@@ -35,9 +35,6 @@ fn of_policy(before: &State, after: &State, policy: &Policy) -> Option<String> {
             "policy `{name}` expires at {date}, which lifts its deny: other policies may then allow access"
         ));
     }
-    if let Some(old) = before.by_id::<Policy>(policy.id()).filter(|old| old.expires_ms != 0 && policy.expires_ms == 0) {
-        return Some(format!("policy `{name}` loses its end date, {}", text(old.expires_ms)));
-    }
     let denied = policy.references.iter().filter(|it| it.denies).flat_map(|it| after.restricted(it));
     let mut groups = denied.filter_map(|id| after.by_id::<Group>(id));
     groups.find_map(|group| lifted(name, &group, &after.member_end_dates(&group)))
@@ -46,16 +43,12 @@ fn of_policy(before: &State, after: &State, policy: &Policy) -> Option<String> {
 fn of_group(before: &State, after: &State, group: &Group) -> Vec<String> {
     let old = before.by_id::<Group>(group.id()).map_or_else(BTreeMap::new, |old| before.member_end_dates(&old));
     let mut new = after.member_end_dates(group);
-    let is_member = |name: &str| after.user_named(name).is_ok_and(|user| user.groups.contains(&group.number));
-    let dropped = Vec::from_iter(old.keys().filter(|name| !new.contains_key(*name) && is_member(name)).cloned());
     new.retain(|name, date| old.get(name) != Some(&*date));
     let is_past = |date: &str| super::parse(date).is_ok_and(|at_ms| has_passed(at_ms, after.time_ms()));
     let past = Vec::from_iter(new.iter().filter(|(_, date)| is_past(date)).map(|(name, _)| name.clone()));
     let mut all = Vec::new();
-    for (names, what) in [(dropped, "loses its end date"), (past, "has already expired")] {
-        if !names.is_empty() {
-            all.push(format!("group `{}`: the membership of {} {what}", group.display_name, some_of(&names)));
-        }
+    if !past.is_empty() {
+        all.push(format!("group `{}`: the membership of {} has already expired", group.display_name, some_of(&past)));
     }
     if !new.is_empty() {
         all.extend(after.denying(group.id()).and_then(|policy| lifted(&policy, group, &new)));

@@ -49,6 +49,7 @@ impl Table {
             | Self::Directory
             | Self::Group
             | Self::Holder
+            | Self::Location
             | Self::Members
             | Self::Policy
             | Self::Posture

@@ -368,8 +368,8 @@ structs! {
         inclusive: bool,
         connector_groups: Vec<String>,
         groups: Vec<String>,
-        idle_timeout_s: u32,
-        absolute_timeout_s: u32,
+        idle_timeout_s: Always<u32>,
+        absolute_timeout_s: Always<u32>,
     }
     Policy { name: String, cedar: String, simulate: bool }
     Receiver { name: String, address: String, tls_ca: String, tls_name: String }

@@ -79,6 +79,7 @@ impl Tail {
     ///
     /// Returns a refusal unless stored events show that the earlier release refused the command too.
     pub fn replay(&mut self, time_ms: u64, command: &Command) -> Result<Option<Rejected>, Mismatch> {
+        let command = &as_meant(command.clone());
         let Some(next) = self.stored.front().and_then(|events| events.first()).map(|(envelope, _)| envelope) else {
             if matches!(command.body, Body::RaiseMinVersion(_)) {
                 return Ok(None);
@@ -195,6 +196,19 @@ fn whole_commands(after: Id, journal: Vec<JournalRow>) -> VecDeque<Vec<(Envelope
         }
     }
     commands
+}
+
+/// Before version 6, a transaction removed the restrictions that it omitted, and `codes: enrol` had another number.
+fn as_meant(mut command: Command) -> Command {
+    if let Body::Apply(change) = &mut command.body {
+        change.loosens = true;
+        for put in &mut change.puts {
+            if let Some(crate::spec::Object::Directory(directory)) = &mut put.object {
+                directory.codes = directory.codes() as i32;
+            }
+        }
+    }
+    command
 }
 
 fn author(envelope: &Envelope) -> (u64, u64, &str, Option<Id>) {

@@ -14,7 +14,7 @@ use crate::id::Id;
 use crate::name::{Host, Pattern};
 use crate::rows::{Policy, Revision, Segment};
 use crate::segment::SegmentIndex;
-use crate::state::{State, Table, decoded};
+use crate::state::{IndexKey, State, Table, decoded};
 
 /// With more principals than this, listing them costs more than it saves.
 const PRINCIPALS_MAX: usize = 5_000;
@@ -35,6 +35,8 @@ pub struct Audience {
     pub principals: BTreeSet<Principal>,
     /// Their segments have changed.
     pub connector_groups: BTreeSet<Id>,
+    /// A policy that may take access away has changed.
+    pub has_restrictions: bool,
 }
 
 impl Edits {
@@ -75,7 +77,10 @@ impl Edits {
             return None;
         }
         let mut scopes = BTreeSet::new();
+        let mut audience = Audience::default();
         for loaded in self.policies.into_iter().map(Loaded::new) {
+            // Connectors must learn which names to resolve.
+            audience.has_restrictions |= loaded.row.allow.is_none();
             let mut principals = loaded.principals().to_vec();
             if loaded.forbids() {
                 for scope in loaded.principals() {
@@ -89,10 +94,9 @@ impl Edits {
             }
             scopes.extend(principals);
         }
-        let mut audience = Audience::default();
         let mut resources = BTreeSet::new();
         for segment in &self.segments {
-            resources.extend(resources_around(segment, segments)?);
+            resources.extend(resources_around(state, segment, segments)?);
             audience.connector_groups.extend(&segment.connector_groups);
         }
         let permits = policies.about(&Vec::from_iter(resources)).into_iter().filter(|loaded| !loaded.forbids());
@@ -101,6 +105,7 @@ impl Edits {
             let principals = &mut audience.principals;
             match scope {
                 Scope::Entity(id, "Group") => {
+                    principals.extend(state.former_members(id).into_iter().map(Principal::User));
                     principals.extend(members(state, id).take(PRINCIPALS_MAX + 1).map(Principal::User));
                 }
                 Scope::Entity(id, "User") => _ = principals.insert(Principal::User(id)),
@@ -120,8 +125,8 @@ impl Edits {
         applications.iter().filter_map(|id| state.by_id(*id)).for_each(|it| own.add(&Destinations::of(&it)));
         let overlaps =
             |it: &Segment| applications.contains(&it.id()) || Destinations::of(it).first_shared(&own).is_some();
-        // A deny on a network also covers the names that resolve into it, and one on a delegated application its aliases.
-        let may_cover = |it: &Segment| overlaps(it) || !it.networks.is_empty() || !it.confined_to.is_empty();
+        // A deny on a network also covers the names that resolve into it, and one on a name its addresses.
+        let may_cover = |it: &Segment| overlaps(it) || !it.networks.is_empty() || is_located(state, it);
         let has_bearing = |loaded: Loaded| {
             let is_related = |it: &Segment| if loaded.forbids() { may_cover(it) } else { overlaps(it) };
             loaded.resources().iter().any(|scope| match scope {
@@ -152,14 +157,19 @@ impl Edits {
     }
 }
 
+fn is_located(state: &State, segment: &Segment) -> bool {
+    segment.hosts.iter().any(|host| state.find_id(Table::Location, &IndexKey::name(host)).is_some())
+}
+
 fn is_list(state: &State, scope: &Scope) -> bool {
     matches!(scope, Scope::Entity(id, "Group") if state.group_without_users(*id).is_none_or(|row| !row.is_pushed()))
 }
 
-/// The resources through which a permit can reach a segment's hosts. `None` if it has wildcards or networks or is delegated,
+/// The resources through which a permit can reach a segment's hosts. `None` if it has wildcards, networks or known addresses, or is delegated,
 /// which also bears on the hosts of other segments, or is on the internet.
-fn resources_around(segment: &Segment, index: &SegmentIndex) -> Option<Vec<Scope>> {
-    if !segment.networks.is_empty() || !segment.confined_to.is_empty() || segment.internet {
+fn resources_around(state: &State, segment: &Segment, index: &SegmentIndex) -> Option<Vec<Scope>> {
+    if !segment.networks.is_empty() || !segment.confined_to.is_empty() || is_located(state, segment) || segment.internet
+    {
         return None;
     }
     let mut ids: BTreeSet<Id> = segment.groups.iter().copied().chain([segment.id()]).collect();

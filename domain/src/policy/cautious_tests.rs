@@ -50,11 +50,6 @@ impl Cluster {
     fn allows(&self, target: &str, context: &Context) -> bool {
         self.explain(target, context).allowed
     }
-
-    fn gaps(&self) -> Vec<GapKind> {
-        let state = &self.replica.state;
-        gaps(state, &SegmentIndex::build(state), &PolicyIndex::build(state)).into_iter().map(|gap| gap.kind).collect()
-    }
 }
 
 fn unknown(fact: Fact) -> Context {
@@ -185,29 +180,6 @@ fn the_tests_of_policies_keep_their_results() {
     let deny = "{kind: Policy, name: no, deny: {when: {platform: [windows]}}, tests: [{user: ann, to: 'crm.internal:443', allowed: true}]}";
     let cluster = Cluster::new(&[deny]);
     assert_eq!(check_expected(&cluster.replica.state, 1).met, 1);
-}
-
-#[test]
-fn each_way_around_a_deny_is_found_until_its_advice_is_followed() {
-    let mut cluster = Cluster::new(&[PROD, "{kind: Policy, name: no, deny: {segments: [prod]}}"]);
-    assert_eq!(cluster.gaps(), [], "a narrower segment is no way around");
-    cluster.apply("{kind: Segment, name: vault, networks: [192.168.9.0/24], tcp: ['443'], connector_groups: [g]}");
-    cluster.apply("{kind: Policy, name: no, deny: {segments: [crm, vault]}}");
-    assert_eq!(cluster.gaps(), [GapKind::Address], "an unrelated network closes nothing");
-    cluster.apply(&CRM.replace("tcp:", "networks: [10.1.9.9], tcp:"));
-    assert_eq!(cluster.gaps(), []);
-    assert!(!cluster.allows("10.1.9.9:443", &Context::default()));
-
-    cluster.apply(
-        r#"{kind: Segment, name: web, hosts: ['*.example.com'], tcp: ['443'], internet: true}
----
-{kind: Policy, name: out, cedar: 'permit(principal, action == Action::"egress", resource);'}
----
-{kind: Policy, name: no, cedar: 'forbid(principal is Workload, action == Action::"connect", resource);'}"#,
-    );
-    assert_eq!(cluster.gaps(), [GapKind::Egress]);
-    cluster.apply("{kind: Policy, name: no, cedar: 'forbid(principal is Workload, action, resource);'}");
-    assert_eq!(cluster.gaps(), []);
 }
 
 #[test]

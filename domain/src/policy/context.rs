@@ -55,12 +55,6 @@ pub struct Context {
     /// The address that the requested name resolves to, once a connector has resolved it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resolved: Option<IpAddr>,
-    /// Names of denied applications that the connector has found to lead to other addresses.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub elsewhere: Vec<String>,
-    /// Those that it has found to lead to this address.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub same_server: Vec<String>,
     /// Facts that are unknown, not absent.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unknown: BTreeSet<Fact>,
@@ -192,8 +186,6 @@ impl Context {
             auth_methods,
             auth_levels,
             resolved,
-            elsewhere,
-            same_server,
             unknown,
             forwarded,
             exit,
@@ -203,7 +195,7 @@ impl Context {
             && (broker_region, country, client_type) == (&later.broker_region, &later.country, &later.client_type)
             && (attested, posture, claimed) == (&later.attested, &later.posture, &later.claimed)
             && (claims, omitted, approvals) == (&later.claims, &later.omitted, &later.approvals)
-            && (elsewhere, same_server, account) == (&later.elsewhere, &later.same_server, &later.account)
+            && *account == later.account
             && (auth_methods, auth_levels) == (&later.auth_methods, &later.auth_levels)
             && (resolved, unknown, forwarded, exit) == (&later.resolved, &later.unknown, &later.forwarded, &later.exit)
     }

@@ -11,7 +11,8 @@ impl State {
     /// A policy that may take access away from a group's members, by the group or by the attribute `groups`.
     pub fn denying(&self, group: Id) -> Option<String> {
         let by_attribute = || {
-            let names = names_of(&self.group_without_users(group)?);
+            let names = self.attribute_values_of(group).into_iter().filter(|name| !name.is_empty());
+            let names = Some(BTreeSet::from_iter(names.map(|name| folded(&name)))).filter(|names| !names.is_empty())?;
             self.group_tests(Polarity::Denies).find(|(_, test)| concerns(test, &names)).map(|(policy, _)| policy)
         };
         self.denying_by_reference(group).or_else(by_attribute)

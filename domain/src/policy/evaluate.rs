@@ -12,10 +12,9 @@ use utoipa::ToSchema;
 use super::accounts::{self, Account};
 use super::cautious::{WIDER, folded};
 use super::context::{Approval, Reads, texts};
-use super::delegated::Restricted;
 use super::index::{Body, KINDS, Loaded, Scope};
 use super::template::Tags;
-use super::{Context, Fact, PolicyIndex, PolicyRef, Principal, Request, claims, clock};
+use super::{ClosedServer, Context, PolicyIndex, PolicyRef, Principal, Request, claims, clock};
 use crate::end_date::has_passed;
 use crate::id::Id;
 use crate::name::Host;
@@ -39,10 +38,10 @@ pub struct Verdict {
     pub matched: Vec<Matched>,
     /// Other segments that contain the endpoint or its address. They count where a policy takes access away.
     pub covering: Vec<Matched>,
-    /// Other hosts of a team that may be the same server. They count where an administrator's deny compares the host.
+    /// Other hosts of the same server. They count where an administrator's deny compares the host.
     pub aliases: Vec<Host>,
-    /// The application of a team that is the same server, and that an administrator has disabled.
-    pub disabled_server: Option<String>,
+    /// Set if the server is closed whatever policies say.
+    pub closed_server: Option<ClosedServer>,
     /// The policies that determined the verdict.
     pub deciding: Vec<PolicyRef>,
     /// Why access is allowed or denied.
@@ -78,6 +77,8 @@ pub enum Reason {
     ApplicationDisabled,
     /// Phone access does not include the user, phone or application. Explanations report this as `no_permit`.
     NotForPhones,
+    /// The server trusts identity headers, so only portals may reach it. Explanations report this as `no_permit`.
+    PortalOnly,
     /// No allow rule applies.
     NoPermit,
     /// A deny rule applies.
@@ -122,6 +123,7 @@ impl Reason {
             Self::WrongPort => "wrong_port",
             Self::ApplicationDisabled => "application_disabled",
             Self::NotForPhones => "not_for_phones",
+            Self::PortalOnly => "portal_only",
             Self::NoPermit => "no_permit",
             Self::Forbidden { .. } => "forbidden",
             Self::PolicyError { .. } => "policy_error",
@@ -145,6 +147,7 @@ impl std::fmt::Display for Reason {
             Self::WrongPort => f.write_str("no application for this host includes this port"),
             Self::ApplicationDisabled => f.write_str("the application is disabled"),
             Self::NotForPhones => f.write_str("phone access does not include this user, phone or application"),
+            Self::PortalOnly => f.write_str("the server trusts identity headers, so only portals may reach it"),
             Self::NoPermit => f.write_str("no policy allows it"),
             Self::Forbidden { policy } => write!(f, "policy `{}` denies it", policy.name),
             Self::PolicyError { policy, message } => write!(f, "policy `{}` failed: {message}", policy.name),
@@ -242,17 +245,6 @@ impl Verdict {
         let segments = &*segments.for_request(context);
         let mut matched = segments.matched(endpoint);
         let mut covering = segments.covering(endpoint, &endpoint.host, &matched);
-        let is_unknown = context.unknown.contains(&Fact::Address);
-        if is_unknown {
-            covering.extend(segments.covering_any_address(endpoint, &matched));
-        } else if let Some(address) = context.resolved {
-            covering.extend(segments.covering(endpoint, &Host::Address(address.to_canonical()), &matched));
-        }
-        let restricted = if is_unknown || context.resolved.is_some() {
-            Restricted::around(segments, policies, endpoint, &matched)
-        } else {
-            Restricted::default()
-        };
         // A wider application that is disabled counts only where it takes access away.
         if !matched.is_empty() {
             covering.extend(matched.extract_if(1.., |segment| segment.disabled));
@@ -269,16 +261,16 @@ impl Verdict {
             matched,
             covering,
             aliases: Vec::new(),
-            disabled_server: None,
+            closed_server: None,
         };
-        restricted.cover(context, &mut verdict);
+        super::same_server::cover(segments, policies, request, &mut verdict);
         verdict
     }
 
     /// Returns true if policies see the same applications and hosts in both.
     pub(super) fn has_same_destination(&self, other: &Self) -> bool {
-        (&self.matched, &self.covering, &self.aliases, &self.disabled_server)
-            == (&other.matched, &other.covering, &other.aliases, &other.disabled_server)
+        (&self.matched, &self.covering, &self.aliases, &self.closed_server)
+            == (&other.matched, &other.covering, &other.aliases, &other.closed_server)
     }
 }
 
@@ -290,8 +282,13 @@ fn prepare<'a>(
     request: &'a Request,
     verdict: &Verdict,
 ) -> Result<Asked<'a>, Reason> {
-    if verdict.matched.first().is_some_and(|segment| segment.disabled) || verdict.disabled_server.is_some() {
+    if verdict.matched.first().is_some_and(|segment| segment.disabled) {
         return Err(Reason::ApplicationDisabled);
+    }
+    match verdict.closed_server {
+        Some(ClosedServer::Disabled(_)) => return Err(Reason::ApplicationDisabled),
+        Some(ClosedServer::PortalOnly(_)) => return Err(Reason::PortalOnly),
+        None => {}
     }
     if verdict.matched.is_empty() {
         let segments = segments.for_request(&request.context);
@@ -436,6 +433,13 @@ impl Subject {
         } else if let Some(user) = (self.kind == "User").then(|| state.by_id::<rows::User>(self.id)).flatten() {
             let user = user.at(context.now_ms);
             self.tags = claims::of(state, &user, context, wanted);
+            let left = state.former_groups_of(self.predecessors.iter().copied().chain([self.id]));
+            if !left.is_empty() && wanted.is_none_or(|names| names.iter().any(|name| claims::is_groups(name))) {
+                if !self.tags.keys().any(|name| claims::is_groups(name)) {
+                    self.tags.insert(claims::GROUPS.to_owned(), Vec::new());
+                }
+                self.group_aliases.extend(left.into_iter().flat_map(|group| state.attribute_values_of(group)));
+            }
             if self.tags.keys().any(|name| claims::is_groups(name)) {
                 for group in state.groups_of(&user) {
                     self.group_aliases.extend(group.aliases().map(str::to_owned));
@@ -513,6 +517,13 @@ pub(super) enum Outcome {
     Satisfied,
     Unsatisfied,
     Failed(String),
+}
+
+#[derive(Clone, Copy)]
+enum Action<'a> {
+    Connect,
+    Egress,
+    Assume(&'a Account),
 }
 
 /// A request in Cedar's terms.
@@ -647,18 +658,20 @@ impl<'a> Asked<'a> {
             Ok(body) => {
                 let alone = body.cautious.as_ref().unwrap_or(&body.alone);
                 let own = self.evaluate(alone, entities, body.reads);
-                let is_denied_as = |host: &Host, account| {
+                let is_denied_as = |host: &Host, action| {
                     let request =
-                        self.request(&Endpoint { host: host.clone(), ..self.endpoint.clone() }, account, body.reads);
+                        self.request(&Endpoint { host: host.clone(), ..self.endpoint.clone() }, action, body.reads);
                     request.ok().is_none_or(|request| outcome(&request, alone, entities) != Outcome::Unsatisfied)
                 };
-                let mut aliases = self.aliases.iter().filter(|host| loaded.denied_hosts().has(host));
-                let denies_connect = || {
-                    body.effect == Effect::Forbid && self.account().is_some() && is_denied_as(&self.endpoint.host, None)
+                // Signing in and reaching the internet are connections too.
+                let covers_action = body.effect == Effect::Forbid
+                    && (self.account().is_some() || (self.is_egress && body.names_action));
+                let is_denied = |host: &Host| {
+                    (*host != self.endpoint.host && is_denied_as(host, self.action()))
+                        || (covers_action && is_denied_as(host, Action::Connect))
                 };
-                if own == Outcome::Unsatisfied
-                    && (aliases.any(|host| is_denied_as(host, self.account())) || denies_connect())
-                {
+                let mut aliases = self.aliases.iter().filter(|host| loaded.denied_hosts().has(host));
+                if own == Outcome::Unsatisfied && (is_denied(&self.endpoint.host) || aliases.any(is_denied)) {
                     Outcome::Satisfied
                 } else {
                     own
@@ -670,6 +683,14 @@ impl<'a> Asked<'a> {
 
     fn account(&self) -> Option<&Account> {
         self.context.account.as_ref()
+    }
+
+    fn action(&self) -> Action<'_> {
+        match self.account() {
+            Some(account) => Action::Assume(account),
+            None if self.is_egress => Action::Egress,
+            None => Action::Connect,
+        }
     }
 
     pub fn has_expired(&self, loaded: &Loaded) -> bool {
@@ -694,7 +715,7 @@ impl<'a> Asked<'a> {
     }
 
     fn evaluate(&self, alone: &PolicySet, entities: &Entities, reads: Reads) -> Outcome {
-        let request = || self.request(self.endpoint, self.account(), reads).map_err(|error| error.to_string());
+        let request = || self.request(self.endpoint, self.action(), reads).map_err(|error| error.to_string());
         match self.requests[reads as usize].get_or_init(request) {
             Ok(request) => outcome(request, alone, entities),
             Err(message) => Outcome::Failed(message.clone()),
@@ -705,16 +726,15 @@ impl<'a> Asked<'a> {
     fn request(
         &self,
         observed: &Endpoint,
-        account: Option<&Account>,
+        action: Action<'_>,
         reads: Reads,
     ) -> Result<cedar_policy::Request, Box<dyn std::error::Error>> {
-        let name = account.map(|account| account.name.as_str());
-        let context = self.context.to_cedar(observed, self.tags, self.approval, &self.unknown, name, reads)?;
-        let action = match account {
-            Some(_) => ASSUME.clone(),
-            None if self.is_egress => EGRESS.clone(),
-            None => CONNECT.clone(),
+        let (action, name) = match action {
+            Action::Assume(account) => (ASSUME.clone(), Some(account.name.as_str())),
+            Action::Egress => (EGRESS.clone(), None),
+            Action::Connect => (CONNECT.clone(), None),
         };
+        let context = self.context.to_cedar(observed, self.tags, self.approval, &self.unknown, name, reads)?;
         let principal = uid(self.subject.kind, self.subject.id);
         Ok(cedar_policy::Request::new(principal, action, endpoint_uid(self.endpoint), context, None)?)
     }

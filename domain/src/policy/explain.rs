@@ -231,23 +231,20 @@ pub(super) fn explained(
     {
         subject.explain_phone(state, &device, &mut explanation);
     }
-    if let Some(name) = &verdict.disabled_server {
-        explanation.message = format!("it is the same server as the disabled application `{name}`");
+    if let Some(cause) = verdict.same_server_cause() {
+        explanation.message += &format!(": {cause}");
     }
     if verdict.allowed && request.context.resolved.is_none() {
-        let closed = super::delegated::closed_hosts(state, segments, policies, request.principal, &request.endpoint);
-        let closed = BTreeSet::from_iter(closed.into_iter().flatten());
-        if !closed.is_empty() {
-            let names = crate::words::some_of(&Vec::from_iter(closed.iter().map(|name| format!("`{name}`"))));
-            explanation.message += &format!(", unless it is the same server as {names}");
-        }
+        explanation.message += &super::same_server::reservation(segments, policies, request, &verdict, found.as_ref());
     }
     if let Some(subject) = found.as_ref().filter(|_| !verdict.allowed) {
         super::inherited::explain(state, subject, traced.iter().map(|traced| &traced.trace), &mut explanation);
     }
     // Released programs cannot read the new codes.
     match explanation.reason {
-        Reason::ApplicationDisabled | Reason::NotForPhones => explanation.reason = Reason::NoPermit,
+        Reason::ApplicationDisabled | Reason::NotForPhones | Reason::PortalOnly => {
+            explanation.reason = Reason::NoPermit
+        }
         Reason::DeviceUnapproved => explanation.reason = Reason::DeviceRevoked,
         _ => {}
     }
@@ -523,6 +520,9 @@ fn change(explanation: &Explanation, subject: Option<&Subject>, traced: &[Traced
     let (host, port, transport) = (&explanation.host, explanation.port, &explanation.transport);
     match &explanation.reason {
         Reason::Allowed | Reason::Stale | Reason::PrincipalUnknown | Reason::Unanswerable { .. } => None,
+        Reason::PortalOnly => {
+            Some("open it at its portal, or remove `identity_headers` from the web application".into())
+        }
         Reason::NotForPhones => Some("check `selvedge phone status`".into()),
         Reason::NoSegment => Some(format!("add `{host}` to an application")),
         Reason::ApplicationDisabled => {

@@ -12,6 +12,7 @@ use super::template::{Tags, Times, asked_of, conjuncts, each_entity, reads_login
 use super::{PolicyRef, cautious};
 use crate::id::Id;
 use crate::rows::{self, PolicyMode};
+use crate::segment::Matched;
 use crate::state::{State, Table, TableSnapshot};
 
 /// Why a stored policy cannot be evaluated.
@@ -41,12 +42,29 @@ pub struct PolicyIndex {
     denied: OnceLock<Denied>,
 }
 
-/// What administrators' policies take access away from.
+/// What policies take access away from.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Denied {
-    /// Segments and segment groups.
-    pub resources: BTreeSet<Id>,
+    /// Segments and segment groups, each with whether an administrator's policy names it.
+    resources: BTreeMap<Id, bool>,
+    /// Only those in administrators' policies.
     pub hosts: DeniedHosts,
+}
+
+impl Denied {
+    pub fn all_resources(&self) -> impl Iterator<Item = Id> {
+        self.resources.keys().copied()
+    }
+
+    pub fn names(&self, resource: &Id) -> bool {
+        self.resources.contains_key(resource)
+    }
+
+    /// Returns true if an administrator denies a segment or one of its groups, or with `or_lead` anybody.
+    pub fn has(&self, segment: &Matched, or_lead: bool) -> bool {
+        let mut found = segment.groups.iter().chain([&segment.segment]).filter_map(|id| self.resources.get(id));
+        found.any(|by_administrator| or_lead || *by_administrator)
+    }
 }
 
 type ByResource = BTreeMap<Scope, Vec<Arc<Loaded>>>;
@@ -234,15 +252,17 @@ impl PolicyIndex {
         self.talk.values()
     }
 
-    /// What administrators' policies take access away from.
+    /// What policies take access away from.
     pub(super) fn denied(&self) -> &Denied {
         let find = || {
             let mut denied = Denied::default();
-            for loaded in self.all().filter(|it| it.row.scope.is_none() && it.row.allow.is_none()) {
+            for loaded in self.all().filter(|loaded| loaded.row.allow.is_none() && !loaded.row.expired) {
                 let row = &loaded.row;
                 let effects = super::Effects::of(&row.template);
                 let places = row.references.iter().enumerate().filter(|(_, it)| it.kind.starts_with("Segment"));
-                denied.resources.extend(places.filter(|(at, _)| !effects.admits(*at)).filter_map(|(_, it)| it.id));
+                for id in places.filter(|(at, _)| !effects.admits(*at)).filter_map(|(_, reference)| reference.id) {
+                    *denied.resources.entry(id).or_default() |= row.scope.is_none();
+                }
                 denied.hosts.extend(loaded.denied_hosts());
             }
             denied

@@ -16,6 +16,14 @@ pub(super) fn explain<'a>(
     let policies = traces.filter(has_bearing).filter_map(|trace| state.by_id::<Policy>(trace.policy.id));
     let references = Vec::from_iter(policies.flat_map(|policy| policy.references));
     let restricting = references.iter().filter(|reference| reference.denies);
+    let left = state.former_groups_of(subject.predecessors.iter().copied().chain([subject.id]));
+    let is_denied = |group: &Id| restricting.clone().any(|reference| state.restricted(reference).contains(group));
+    let former = left.into_iter().find(|group| !subject.groups.contains(&state.follow(*group)) && is_denied(group));
+    if let Some(group) = former.and_then(|id| state.holder_view(id)).filter(|_| !explanation.allowed) {
+        explanation.message += &format!(": they were in the group `{}`, and nobody has released them", group.name);
+        explanation.change = Some(format!("run `selvedge name settle '{}' --release`", group.name));
+        return;
+    }
     let found = match explanation.reason {
         Reason::Forbidden { .. } => inheritance(state, subject, restricting),
         // The caller may also be missing from what the earlier holder had.

@@ -36,7 +36,6 @@ mod expected;
 mod expired;
 mod explain;
 mod fact;
-mod gaps;
 mod index;
 mod inherited;
 mod names;
@@ -47,12 +46,16 @@ mod phone;
 mod publishing;
 mod reach;
 mod repeat;
+mod same_server;
+#[cfg(test)]
+mod same_server_tests;
 mod schema;
 mod short;
 mod step_up;
 mod talk;
 mod template;
 mod tree;
+mod watched;
 
 #[cfg(test)]
 mod tests;
@@ -74,7 +77,6 @@ pub(crate) use claims::{GROUPS, withdrawn};
 pub(crate) use clock::DAYS;
 pub use compile::{Error, compile, expand};
 pub use context::{Approval, Attested, CLIENT_TYPES, Claimed, Context, ELSEWHERE, PLATFORMS};
-pub use delegated::{SAME_SERVER, has_possible_aliases, names_to_compare};
 pub(crate) use denied::GroupComparisons;
 pub(crate) use denied_hosts::DeniedHosts;
 pub use entitlement::{Entitlement, Entitlements, sample_hosts};
@@ -84,7 +86,6 @@ pub use explain::{
     EXPLAINED_POLICIES_MAX, Explanation, PolicyOutcome, PolicyTrace, ProfileTrace, SegmentTrace, Unmet, explain,
 };
 pub use fact::Fact;
-pub use gaps::{Gap, GapKind, gaps};
 pub(crate) use index::is_about_accounts;
 pub use index::{Broken, PolicyIndex};
 pub(crate) use names::{Effects, names_in, resolve, without_names};
@@ -94,11 +95,14 @@ pub use publishing::keep_tests;
 pub(crate) use reach::members;
 pub use reach::{has_user_egress, might_be_reached, might_reach, surely_reached, workloads_that_might_reach};
 pub use repeat::{Inputs, changed_profiles};
+pub use same_server::{ClosedServer, SAME_SERVER, may_be_restricted_server};
 pub use schema::{DEREFERENCES_MAX, SCHEMA};
 pub(crate) use short::seconds as parse_seconds;
 pub use step_up::{StepUp, step_up};
 pub use talk::{Talk, TalkPolicies, is_about_talk};
 pub(crate) use template::context_path;
+pub(crate) use watched::is_near_restriction;
+pub use watched::{Closure, WatchedName, closures};
 
 /// The identity whose permissions apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -244,8 +244,16 @@ impl<I: Iterator<Item = Vec<u8>>> Walk<I> {
                 self.state.predecessors([id]).is_empty()
                     && stored.group_without_users(id).is_some_and(|it| it.is_pushed())
             }
-            _ => [Table::Members, Table::Login, Table::Account, Table::Device, Table::DeviceFacts, Table::Address]
-                .contains(&table),
+            _ => [
+                Table::Members,
+                Table::Location,
+                Table::Login,
+                Table::Account,
+                Table::Device,
+                Table::DeviceFacts,
+                Table::Address,
+            ]
+            .contains(&table),
         };
         if step.keys().all(is_plain) {
             let row = |(table, key): (Table, &[u8])| RowChange {

@@ -12,7 +12,7 @@ use crate::{Id, State};
 pub struct Inherited {
     /// The users or workloads whose restrictions they inherit.
     pub predecessors: Vec<Id>,
-    /// The lists that have one of those, and the predecessors of all their groups.
+    /// The lists that have one of those, the groups that they have left without being released, and the predecessors of all their groups.
     pub groups: Vec<Id>,
 }
 
@@ -31,6 +31,7 @@ impl State {
             let keys = predecessors.iter().map(|id| Shared::Named(*id)).chain([Shared::Namesake(id)]);
             keys.for_each(|key| lists.extend(self.ids_sharing(Table::Group, &key)));
         }
+        lists.extend(self.former_groups_of(predecessors.iter().copied().chain([id])));
         lists.extend(self.predecessors(groups.iter().chain(&lists).copied()));
         lists.retain(|group| !groups.contains(group));
         Inherited { predecessors: Vec::from_iter(predecessors), groups: Vec::from_iter(lists) }

@@ -6,6 +6,7 @@
 //! **Invariant:** nobody gains access by taking a name that has had a holder, except a group that is created again.
 //! **Invariant:** no rename or deletion lifts a restriction, and whoever takes a restricted name inherits it.
 
+mod former_members;
 mod inheritance;
 mod naming;
 mod resolver;

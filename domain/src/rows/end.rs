@@ -40,6 +40,9 @@ pub struct Device {
     /// Its user can sign in, but reaches nothing until an administrator approves it.
     #[prost(bool, tag = "11")]
     pub unapproved: bool,
+    /// The highest role that has disabled it, which enabling it takes.
+    #[prost(enumeration = "super::AdminRole", tag = "60")]
+    pub disabled_by: i32,
 }
 by_id!(Device, Table::Device, |r| {
     let mut keys = vec![IndexKey::Shared(Shared::Owner(r.user.unwrap_or_default()), r.id())];

@@ -53,6 +53,9 @@ pub struct Holder {
     /// A deleted group that belonged to no directory, so no directory can push it again.
     #[prost(bool, tag = "11")]
     pub had_no_directory: bool,
+    /// For a denied group: the users who stay denied, because nobody removed them explicitly. Sorted.
+    #[prost(message, repeated, tag = "12")]
+    pub former_members: Vec<Id>,
 }
 
 /// A holder from whom another inherits.
@@ -84,7 +87,15 @@ by_id!(Holder, Table::Holder, |r| {
     let predecessors = r.predecessors.iter().map(|predecessor| Shared::Named(predecessor.id));
     let unsettled =
         r.predecessors.iter().any(|predecessor| predecessor.by() != Succession::Same).then(Holder::unsettled);
-    names.chain(external_ids).chain(predecessors).chain(unsettled).map(|key| IndexKey::Shared(key, r.id())).collect()
+    let members = r.former_members.iter().map(|user| Shared::Namesake(*user));
+    let members = members.chain((!r.former_members.is_empty()).then(Holder::with_former_members));
+    names
+        .chain(external_ids)
+        .chain(predecessors)
+        .chain(unsettled)
+        .chain(members)
+        .map(|key| IndexKey::Shared(key, r.id()))
+        .collect()
 });
 
 impl Holder {
@@ -101,6 +112,11 @@ impl Holder {
     /// The index key of the holders who inherit from somebody else.
     pub(crate) fn unsettled() -> Shared {
         Shared::awaited("Unsettled", "")
+    }
+
+    /// The index key of the groups that have former members.
+    pub(crate) fn with_former_members() -> Shared {
+        Shared::awaited("Former members", "")
     }
 
     /// Makes them inherit from another holder.

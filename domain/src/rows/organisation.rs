@@ -31,7 +31,7 @@ pub struct Branding {
 impl State {
     /// Returns true if devices that users enrol need an administrator's approval.
     pub fn approves_devices(&self) -> bool {
-        self.rows::<Organisation>().any(|row| row.spec.approve_devices)
+        self.rows::<Organisation>().any(|row| row.spec.approve_devices())
     }
 
     /// Returns true if users may replace a forgotten password by mail.

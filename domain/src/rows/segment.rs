@@ -69,6 +69,9 @@ pub struct Segment {
     /// Also match less specific segments, for example for a port that this one lacks.
     #[prost(bool, tag = "6")]
     pub inclusive: bool,
+    /// Restrictions on it do not cover its addresses.
+    #[prost(bool, tag = "44")]
+    pub shares_address: bool,
     /// Connector groups that serve it.
     #[prost(message, repeated, tag = "7")]
     pub connector_groups: Vec<Id>,
@@ -229,10 +232,11 @@ impl Segment {
             tcp: ports(Transport::Tcp),
             udp: ports(Transport::Udp),
             inclusive: self.inclusive,
+            shares_address: self.shares_address,
             connector_groups: self.connector_groups.iter().filter_map(connector_group).collect(),
             groups: self.groups.iter().filter_map(group).collect(),
-            idle_timeout_s: seconds(self.idle_ms),
-            absolute_timeout_s: seconds(self.absolute_ms),
+            idle_timeout_s: Some(seconds(self.idle_ms)),
+            absolute_timeout_s: Some(seconds(self.absolute_ms)),
             health_checks: self.health_checks,
             check: self.check.clone(),
             balance: self.balance,

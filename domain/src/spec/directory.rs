@@ -50,10 +50,10 @@ pub struct Directory {
     #[prost(bool, tag = "9")]
     pub create_users: bool,
     /// Which sign-ins can enrol a new device; `browser` if omitted.
-    #[serde(default, with = "Named::<Enrolling>", skip_serializing_if = "is_default")]
+    #[serde(default, with = "super::NamedOption::<Enrolling>", skip_serializing_if = "is_default")]
     #[schema(value_type = Enrolling)]
-    #[prost(enumeration = "Enrolling", tag = "10")]
-    pub enrol: i32,
+    #[prost(enumeration = "Enrolling", optional, tag = "10")]
+    pub enrol: Option<i32>,
     /// How long a sign-in lasts, in seconds; a week if omitted.
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(uint32, tag = "11")]
@@ -178,8 +178,8 @@ pub enum Enrolling {
 #[serde(rename_all = "snake_case")]
 #[repr(i32)]
 pub enum Codes {
-    /// Enrols the device and signs its user in.
-    SignIn = 0,
-    /// Only enrols the device: the user signs in at the identity provider.
-    Enrol = 1,
+    /// Only enrols the device: the user signs in at the identity provider. Release 0.5.0 stored this as 1.
+    Enrol = 0,
+    /// Enrols the device and signs its user in, without the identity provider.
+    SignIn = 2,
 }

@@ -25,10 +25,11 @@ pub struct Organisation {
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(string, tag = "4")]
     pub logo: String,
-    /// Devices and phones that users enrol by signing in get no access until an administrator approves them.
+    /// Devices and phones that users enrol by signing in get no access until an administrator approves them. If omitted, it
+    /// stays as it is.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[prost(bool, tag = "5")]
-    pub approve_devices: bool,
+    #[prost(bool, optional, tag = "5")]
+    pub approve_devices: Option<bool>,
     /// Local users without a role can replace a forgotten password, with a mailed link and their authenticator app.
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(bool, tag = "6")]
@@ -40,6 +41,11 @@ pub struct Organisation {
 }
 
 impl Organisation {
+    /// How long a sign-in with a passkey or password lasts.
+    pub fn login_life_ms(&self) -> u64 {
+        super::Directory { login_life_s: self.login_life_s, ..Default::default() }.login_life_ms()
+    }
+
     /// The name that users see.
     pub fn title(&self) -> &str {
         if self.display_name.is_empty() { &self.name } else { &self.display_name }

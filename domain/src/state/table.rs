@@ -189,6 +189,8 @@ tables! {
     ServerKey = 64: rows::ServerKey,
     /// The name register.
     Holder = 65: rows::Holder,
+    /// The addresses of host names.
+    Location = 66: rows::Location,
 }
 
 /// A secondary index key of a row.

@@ -313,7 +313,7 @@ impl StoredReplica {
                     client_id: text,
                     attribute: spec::UserAttribute::UserName as i32,
                     create_users: flag,
-                    enrol: spec::Enrolling::Code as i32,
+                    enrol: Some(spec::Enrolling::Code as i32),
                     ..spec::Directory::default()
                 };
                 let put = ApplyPut::new(spec::Object::Directory(Box::new(settings)), None);
@@ -403,8 +403,8 @@ fn objects(a: usize, b: usize, c: usize, flag: bool) -> Apply {
             inclusive: flag,
             connector_groups: vec![group],
             groups: vec![],
-            idle_timeout_s: 0,
-            absolute_timeout_s: 0,
+            idle_timeout_s: Some(0),
+            absolute_timeout_s: Some(0),
             ..spec::Segment::default()
         }),
         4 => Object::Receiver(Box::new(spec::Receiver {

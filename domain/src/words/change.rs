@@ -141,6 +141,7 @@ fn phrase(action: &str, target: &str) -> Option<&'static str> {
         "made.revoke" => "revoke the credentials created by {}",
         "mode.confirm" => "confirm enforcement for {}",
         "mode.put" => "set the mode of {}",
+        "name.release" => "release the former members of {}",
         "name.different" => "settle {} as different from the earlier holders",
         "name.same" => "settle {} as the same as the earlier holder",
         "passkey.add" => "add a passkey",

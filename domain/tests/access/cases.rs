@@ -36,13 +36,6 @@ fn a_deny_covers_a_renamed_user_and_whoever_takes_the_name() {
 }
 
 #[test]
-fn enabling_a_user_whose_end_date_has_passed_makes_no_administrator() {
-    let start = [AddUser("ann", "", true), Accept(0), SignIn("local/ann", Console, ""), ActAs(0), NewToken(Owner)];
-    let leaving = [Disable("local/ann", true), EndDate("local/ann", None, 300), ActAs(3), Wait(300)];
-    holds(0, &[&start[..], &leaving, &[Disable("local/ann", false)]].concat());
-}
-
-#[test]
 fn a_deny_that_loses_its_directory_covers_every_directory() {
     let start = [Apply(Provider("demo", "one", true, 3_600)), PushUser("demo/ann")];
     let [qualified, ann, bob] = ["demo/ann", "ann", "Bob"].map(|name| Apply(Deny("two", UserInCedar(name))));

@@ -39,6 +39,8 @@ pub enum Property {
     InvitedGroupsAreNotPruned,
     ThePastIsRebuilt,
     RestoresAdmitNobodyUnnamed,
+    OnlyAnExplicitWordLoosens,
+    ShuttingOutEndsEverything,
 }
 
 #[derive(Default)]

@@ -132,15 +132,13 @@ fn a_private_application_is_closed_to_exits_at_every_port() {
 }
 
 #[test]
-fn a_deny_of_connect_alone_is_a_gap_for_users_with_egress() {
+fn a_deny_of_connect_covers_egress() {
     let office = Office::new(&[
         "{kind: Segment, name: crm, internet: true, hosts: [crm.example], tcp: ['443'], connector_groups: [g]}",
         "{kind: Policy, name: crm, allow: {action: egress, groups: [sales], segments: [crm]}}",
         "{kind: Policy, name: no, deny: {action: connect, users: [ann], segments: [crm]}}",
     ]);
-    let state = &office.replica.state;
-    let gaps = policy::gaps(state, &SegmentIndex::build(state), &PolicyIndex::build(state));
-    assert_eq!(Vec::from_iter(gaps.iter().map(|gap| gap.kind)), [policy::GapKind::Egress]);
+    assert_eq!(office.reached("crm.example", false), "");
 }
 
 #[test]

@@ -16,6 +16,7 @@ mod group_files;
 mod history;
 mod leads;
 mod lifecycle;
+mod loosening;
 mod model;
 mod names;
 mod phones;

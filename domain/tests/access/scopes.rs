@@ -57,7 +57,7 @@ fn no_lead_changes_a_verdict_outside_the_scope_or_lifts_a_deny() {
         let mut team = Team::new();
         let deny = DENIES.get(seed as usize % (DENIES.len() + 1));
         let outside =
-            |team: &Team| [team.ann, team.bob].map(|user| OUTSIDE.map(|host| team.allows(user, host, SERVER)));
+            |team: &Team| [team.ann, team.bob].map(|user| OUTSIDE.map(|host| team.allows(user, host, "10.2.0.1")));
         deny.iter().for_each(|deny| team.admin(put(deny)));
         let before = outside(&team);
         for _ in 0..60 {
@@ -108,15 +108,8 @@ fn a_deny_leaves_the_teams_other_servers_and_users_alone() {
     assert!(team.lead_can(put(&segment("new", "hosts: [wiki.pay.test]", 443))));
     assert!(team.lead_can(put(&ALLOW.replace("[bob]", "[ann, bob]"))));
     team.admin(put(DENIES[0]));
-    let state = &team.replica.state;
-    let segments = SegmentIndex::build(state);
-    let endpoint = Endpoint { host: Host::parse("wiki.pay.test").unwrap(), port: 443, transport: Transport::Tcp };
-    let asked = |user| policy::names_to_compare(state, &segments, &team.policies, Principal::User(user), &endpoint);
-    assert_eq!([asked(team.ann), asked(team.bob)], [vec![], vec!["db.pay.test".to_owned()]]);
     assert!(team.allows(team.ann, "wiki.pay.test", SERVER) && !team.allows(team.bob, "wiki.pay.test", SERVER));
-    let context = Context { resolved: SERVER.parse().ok(), elsewhere: asked(team.bob), ..Context::default() };
-    let request = Request { principal: Principal::User(team.bob), endpoint: endpoint.clone(), context };
-    assert!(policy::decide(state, &segments, &team.policies, &request).allowed);
+    assert!(team.allows(team.bob, "wiki.pay.test", "10.1.0.6"));
 }
 
 #[test]
@@ -133,8 +126,17 @@ fn every_kind_of_restriction_spares_other_servers_and_is_announced() {
         let endpoint = Endpoint { host: Host::parse("wiki.pay.test").unwrap(), port: 443, transport: Transport::Tcp };
         let request = Request { principal: Principal::User(team.bob), endpoint, context: Context::default() };
         let message = policy::explain(state, &SegmentIndex::build(state), &team.policies, &request).message;
-        let closed = if deny == by_address { SERVER } else { "db.pay.test" };
-        assert!(message.ends_with(&format!("unless it is the same server as `{closed}`")), "{deny}: {message}");
+        let closed = if deny == by_address {
+            SERVER
+        } else if deny.contains("cedar") {
+            "db.pay.test"
+        } else {
+            "db"
+        };
+        assert!(
+            message.contains("unless it is the same server as") && message.contains(&format!("`{closed}`")),
+            "{deny}: {message}"
+        );
         let wiki = policy::effects::Target::Application("wiki".to_owned());
         assert_eq!(crate::effects::between(state, &before).contains(&wiki), deny != DENIES[4], "{deny}");
     }
@@ -194,7 +196,12 @@ fn a_rollback_that_reappoints_a_lead_is_reported() {
     let restores = Some(policy::revision(&team.replica.state));
     team.admin(put(&DELEGATION.replace("users: [ann]", "users: []")));
     let before = team.replica.state.clone();
-    team.admin(Body::Apply(Apply { puts: compiled(DELEGATION.to_owned()), restores, ..Apply::default() }));
+    team.admin(Body::Apply(Apply {
+        puts: compiled(DELEGATION.to_owned()),
+        restores,
+        loosens: true,
+        ..Apply::default()
+    }));
     let expected = policy::effects::Target::Delegation("pay".to_owned());
     assert_eq!(crate::effects::between(&before, &team.replica.state), [expected]);
 }
@@ -429,13 +436,21 @@ impl Team {
         let lead = Actor::login(*replica.done(Actor::BROKER, Body::LogIn(login)).last().unwrap());
         assert!(replica.state.need(&lead, Permission::Read).is_err());
         replica.done(lead.clone(), put(ALLOW));
-        Self { policies: PolicyIndex::default().rebuild(&replica.state), replica, lead, ann, bob }
+        let mut team = Self { policies: PolicyIndex::default().rebuild(&replica.state), replica, lead, ann, bob };
+        team.locate("db.pay.test");
+        team
     }
 
     #[track_caller]
     fn admin(&mut self, body: Body) {
         self.replica.done(self.replica.owner(), body);
         self.policies = self.policies.rebuild(&self.replica.state);
+    }
+
+    /// As a connector does, for a name that leads to the server.
+    fn locate(&mut self, name: &str) {
+        let answers = vec![DnsAnswer { name: name.into(), addresses: vec![SERVER.into()] }];
+        self.replica.done(Actor::BROKER, Body::Locate(Locate { answers, ..Locate::default() }));
     }
 
     fn lead_can(&mut self, body: Body) -> bool {
@@ -455,8 +470,6 @@ impl Team {
         context.unknown.extend(context.resolved.is_none().then_some(Fact::Address));
         let endpoint = Endpoint { host: Host::parse(host).unwrap(), port: 443, transport: Transport::Tcp };
         let segments = SegmentIndex::build(state);
-        let compared = policy::names_to_compare(state, &segments, &self.policies, Principal::User(user), &endpoint);
-        *if resolved == SERVER { &mut context.same_server } else { &mut context.elsewhere } = compared;
         let request = Request { principal: Principal::User(user), endpoint, context };
         policy::decide(state, &segments, &self.policies, &request).allowed
     }

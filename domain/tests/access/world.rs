@@ -111,6 +111,18 @@ impl World {
         if crate::leads::leaves_scope(step, &allowed, &self.checks.allowed()) {
             self.violations.entry(Property::LeadsStayInScope).or_insert_with(|| format!("after {step:?}"));
         }
+        let events = &self.replica.changes.events;
+        if let Some(message) =
+            crate::loosening::violation(step, [&before, self.state()], events, [&allowed, &self.checks.allowed()])
+        {
+            self.violations
+                .entry(Property::OnlyAnExplicitWordLoosens)
+                .or_insert_with(|| format!("after {step:?}, {message}"));
+        }
+        if let Some(survivor) = crate::loosening::survivor(self.state(), &self.model) {
+            let message = format!("after {step:?}, {:?} {} works", survivor.kind, survivor.id);
+            self.violations.entry(Property::ShuttingOutEndsEverything).or_insert(message);
+        }
         if crate::phones::exceeds_limits(self.state(), &self.model, &self.checks.allowed()) {
             self.violations.entry(Property::PhonesStayWithinLimits).or_insert_with(|| format!("after {step:?}"));
         }
@@ -329,7 +341,10 @@ impl World {
                 self.model.void(|it| it.makers.contains(&maker) && !is_spared(it));
             }
             Step::Adopt(number) => {
-                let maker = *self.pick(number, |it| !it.makers.is_empty())?.makers.last()?;
+                // Also one that is suspended.
+                let made =
+                    self.model.credentials.iter().rev().filter(|made| !made.makers.is_empty() && made.end_ms != 0);
+                let maker = *made.take(number + 1).last()?.makers.last()?;
                 self.admin(Body::AdoptMade(AdoptMade { maker }))?;
                 self.model.void(|it| it.makers.contains(&maker) && it.user.is_some());
                 let (makers, responsible) = self.makers();
@@ -353,8 +368,12 @@ impl World {
                 self.model.void(|it| it.user == user(name));
             }
             Step::RevokeDevice(number, deletes) => {
-                let device = Subject::Device(device(number)?);
+                let lost = state.by_id::<rows::Device>(device(number)?)?;
+                let device = Subject::Device(lost.id());
                 self.admin(Body::Revoke(Revoke { subject: Some(device) }))?;
+                let own = self.sender.id;
+                let is_in_browser = |it: &Credential| matches!(it.place, Some(Place::Portal | Place::Console));
+                self.model.void(|it| !lost.revoked && it.user == lost.user && is_in_browser(it) && Some(it.id) != own);
                 if deletes {
                     self.admin(Body::delete(device))?;
                 }

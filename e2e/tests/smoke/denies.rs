@@ -1,7 +1,7 @@
 //! Denies that must hold, and restrictions that outlive users, through the commands that operators use.
 
 use selvedge_e2e::shop::{Shop, is_cut, session};
-use selvedge_e2e::{said, text, use_own_loopback, wait};
+use selvedge_e2e::{free_ports, said, text, use_own_loopback, wait};
 use serde_json::json;
 
 #[track_caller]
@@ -177,6 +177,33 @@ fn a_user_who_was_renamed_while_being_disabled_is_reviewed_under_the_old_name() 
 }
 
 #[test]
+fn a_deny_ends_sessions_to_its_server_through_a_network_and_a_wildcard() {
+    use_own_loopback();
+    let mut shop = Shop::prepare(1);
+    shop.deployment.connector("connector", &["shop.internal", "alias.wide.internal"]);
+    let wide = segment(&shop, "wide", "hosts: ['*.wide.internal'], networks: [127.0.0.0/8]");
+    apply(&shop, &[&wide, "{kind: Policy, name: wide, allow: {groups: [sales], segments: [wide]}}"]);
+    let ann = shop.deployment.client("ann", "ann@test.example");
+    let (ways, port) = (["127.0.0.1", "alias.wide.internal"], shop.app.port());
+    let answers = |shop: &Shop, host: &str| shop.nc(&ann, host, port).0 == "HELLO\n";
+    wait("the connector", || ways.iter().all(|host| answers(&shop, host)));
+    wait("the address", || said(&shop.deployment.run(&["app", "disable", "shop", "--dry-run"])).contains("`wide`"));
+    let mut sessions = ways.map(|host| {
+        let [listen] = free_ports();
+        let (target, local) = (format!("{host}:{port}"), listen.to_string());
+        shop.deployment.spawn(host, &["client", "connect", &target, "--listen", &local, "--state", text(&ann)]);
+        wait("the listener", || std::net::TcpStream::connect(listen).is_ok());
+        session(listen)
+    });
+
+    let deny = ["policy", "create", "no", "--app", "shop", "--deny-user", "ann@test.example", "--wait", "enforced"];
+    shop.deployment.ok(&deny);
+    assert!(sessions.iter_mut().all(is_cut));
+    assert!(!ways.iter().any(|host| answers(&shop, host)));
+    assert!(shop.deployment.says("health").contains("also cover its servers"));
+}
+
+#[test]
 fn a_deny_of_a_delegated_application_covers_other_names_of_its_server() {
     use_own_loopback();
     let mut shop = Shop::prepare(1);
@@ -195,6 +222,7 @@ fn a_deny_of_a_delegated_application_covers_other_names_of_its_server() {
     let ann = shop.deployment.client("ann", "ann@test.example");
     let answers = |shop: &Shop, host: &str| shop.nc(&ann, host, shop.app.port()).0 == "HELLO\n";
     wait("the connector", || answers(&shop, "alias.pay.internal") && answers(&shop, "127.0.0.1"));
+    wait("the addresses", || said(&shop.deployment.run(&["app", "disable", "db", "--dry-run"])).contains("`alias`"));
     shop.deployment.ok(&["app", "disable", "db"]);
     assert!(!answers(&shop, "alias.pay.internal") && !answers(&shop, "127.0.0.1"));
     shop.deployment.ok(&["app", "enable", "db"]);
@@ -206,14 +234,8 @@ fn a_deny_of_a_delegated_application_covers_other_names_of_its_server() {
     assert!(effect.contains("may lose") && effect.contains("alias"), "{effect}");
     assert!(!answers(&shop, "alias.pay.internal") && !answers(&shop, "127.0.0.1"));
     let record = shop.deployment.ok(&["audit", "query", "--verdict", "denied", "--json"]);
-    assert!(record.contains("which may be a server of `db`"), "{record}");
+    assert!(record.contains("this is also a server of `db`"), "{record}");
 
-    let config = shop.deployment.path("connector.toml");
-    let moved = std::fs::read_to_string(&config)
-        .unwrap()
-        .replace("db.pay.internal\" = \"127.0.0.1", "db.pay.internal\" = \"127.0.0.2");
-    std::fs::write(&config, moved).unwrap();
-    shop.deployment.kill("connector");
-    shop.deployment.spawn("connector", &["connector", "run", "--config", text(&config)]);
-    wait("another server on the same port", || answers(&shop, "alias.pay.internal"));
+    apply(&shop, &[&segment(&shop, "db", "hosts: [db.pay.internal], groups: [pay], shares_address: true")]);
+    assert!(answers(&shop, "alias.pay.internal") && !answers(&shop, "db.pay.internal"));
 }

@@ -93,9 +93,13 @@ pub struct ApplyRequest {
     /// Delete every object that is not listed in `objects`.
     #[serde(default)]
     pub prune: bool,
-    /// Allow `prune` to delete most objects of a kind; without this, such a request is rejected (409 `unconfirmed`).
+    /// Allow `prune` to delete most objects of a kind, and any deletion to hand hosts to a wider application; without this, such a request is rejected (409 `unconfirmed`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub confirm_deletes: bool,
+    /// Let omitted fields, deletions and a rollback remove end dates, approvals, shorter lifetimes and members of denied groups,
+    /// and reappoint leads. Without this, those stay as they are.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub loosen: bool,
     /// Reason for the change, shown in the configuration history: at most 500 characters.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,

@@ -39,6 +39,7 @@ macro_rules! kinds {
 // `connector_offline` is masked because the last connector to fail replaces it with a finding about its group.
 kinds! {
     AcmeFailed = "acme_failed", Broker, Visible;
+    AddressUnknown = "address_unknown", Application, Visible;
     AddressesLow = "addresses_low", Cluster, Visible;
     AgentModifiedProgram = "agent_modified_program", Agent, Visible;
     AgentOffline = "agent_offline", Agent, Visible;
@@ -78,8 +79,6 @@ kinds! {
     ConnectorGroupUnused = "connector_group_unused", Connector, Visible;
     ConnectorOffline = "connector_offline", Connector, Masked;
     ConnectorWithoutGroup = "connector_without_group", Connector, Visible;
-    DenyPassedByAddress = "deny_passed_by_address", Policy, Visible;
-    DenyPassedByEgress = "deny_passed_by_egress", Policy, Visible;
     DiskFull = "disk_full", Broker, Visible;
     DiskSlow = "disk_slow", Broker, Masked;
     EdgeUnreachable = "edge_unreachable", Broker, Visible;

@@ -72,6 +72,8 @@ pub enum Settlement {
     Same,
     /// The later one inherits nothing. The name is freed, unless an object still uses it for the earlier one.
     Different,
+    /// The name is a denied group's. Its former members, or the one in `earlier`, are no longer denied.
+    Released,
 }
 
 /// Holders to settle.
@@ -155,6 +157,9 @@ impl SettledPair {
         match (later, settlement) {
             (Some(later), Settlement::Same) => format!("the {kind} `{later}` is the same as `{earlier}`"),
             (Some(later), Settlement::Different) => format!("the {kind} `{later}` is different from `{earlier}`"),
+            (Some(later), Settlement::Released) => {
+                format!("the {kind} `{later}` no longer counts as a member of `{earlier}`")
+            }
             (None, _) => format!("the name no longer means the {kind} `{earlier}`"),
         }
     }
@@ -182,7 +187,7 @@ impl Settlement {
     /// The value in a command that creates a user.
     pub fn for_new_user(settlement: Option<Self>) -> command::Settlement {
         match settlement {
-            None => command::Settlement::Open,
+            None | Some(Self::Released) => command::Settlement::Open,
             Some(Self::Same) => command::Settlement::Same,
             Some(Self::Different) => command::Settlement::Different,
         }

@@ -185,7 +185,7 @@ fn internal_reason(record: &Value) -> &'static str {
         ("name.unknown", _) | (_, "no_segment" | "wrong_port" | "application_disabled") => {
             "BRK_MT_SETUP_FAIL_APP_NOT_FOUND"
         }
-        (_, "no_permit" | "not_for_phones") => "BRK_MT_SETUP_FAIL_NO_POLICY_FOUND",
+        (_, "no_permit" | "not_for_phones" | "portal_only") => "BRK_MT_SETUP_FAIL_NO_POLICY_FOUND",
         (_, "reauthenticate") => "BRK_MT_SETUP_FAIL_SAML_EXPIRED",
         (_, "principal_inactive") => "BRK_MT_SETUP_FAIL_SCIM_INACTIVE",
         (_, "unavailable") => "NO_CONNECTOR_AVAILABLE",

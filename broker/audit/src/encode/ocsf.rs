@@ -251,7 +251,7 @@ fn access(kind: &str, reason: &str) -> (Code<'static>, Code<'static>, Control) {
         ("session.denied", "unavailable" | crate::Denied::NO_QUORUM) => (FAIL, FAILURE, ERROR),
         (
             "session.denied",
-            "application_disabled" | "not_for_phones" | "no_permit" | "forbidden" | "reauthenticate",
+            "application_disabled" | "not_for_phones" | "portal_only" | "no_permit" | "forbidden" | "reauthenticate",
         ) => (REFUSE, FAILURE, UNAUTHORIZED),
         _ => (REFUSE, FAILURE, BLOCKED),
     }

@@ -19,6 +19,11 @@ impl ObjectForm {
         if let Object::Group(group) = &mut object {
             group.prune = None;
         }
+        if let Object::Segment(segment) = &mut object {
+            for timeout in [&mut segment.idle_timeout_s, &mut segment.absolute_timeout_s] {
+                timeout.take_if(|seconds| *seconds == 0);
+            }
+        }
         let mut json = json!(object)[format!("{:?}", self.kind)].take();
         match &object {
             Object::Policy(policy) => {
@@ -27,10 +32,6 @@ impl ObjectForm {
                 json["rule"] = json!(rule);
                 json["everybody"] = is_for_everybody(rule).into();
                 json["everything"] = is_for_everything(rule).into();
-            }
-            Object::Segment(segment) => {
-                json["idle_timeout_s"] = Some(segment.idle_timeout_s).filter(|seconds| *seconds > 0).into();
-                json["absolute_timeout_s"] = Some(segment.absolute_timeout_s).filter(|seconds| *seconds > 0).into();
             }
             Object::Posture(profile) => json["files"] = profile.files.iter().map(|file| file.path.as_str()).collect(),
             _ => {}

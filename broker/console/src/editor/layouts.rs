@@ -205,6 +205,12 @@ const SEGMENT: Layout = &[
                 "Stay reachable without a quorum, such as for 8h. Revocations can take as long. Default: off",
             ),
             optional("notify_owners", "Mail the owners when somebody gains or loses access", Flag, ""),
+            optional(
+                "shares_address",
+                "Shares its address with other applications",
+                Flag,
+                "As behind an ingress. Denying or disabling it then does not close its address",
+            ),
             optional("inclusive", "Also match broader applications for these hosts", Flag, ""),
         ],
     ),
@@ -590,7 +596,12 @@ const DIRECTORY_ADVANCED: Section = folded(
             ]),
             "",
         ),
-        optional("codes", "Enrolment codes", Choice(&[("", "Enrol and sign in"), ("enrol", "Enrol only")]), ""),
+        optional(
+            "codes",
+            "Enrolment codes",
+            Choice(&[("", "Enrol only"), ("sign_in", "Enrol and sign in, without SSO")]),
+            "",
+        ),
         optional("ca", "Certificate authority (CA)", Lines, "In PEM format. Needed if the provider uses a private CA"),
     ],
 );

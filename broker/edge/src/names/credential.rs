@@ -79,7 +79,12 @@ async fn issue(edge: &Edge, end: &End, caller: &Caller, ask: &CredentialRequest)
         false => Refusal::Failed("the brokers have no quorum".into()),
     };
     let state = valid_state(edge, caller).ok_or_else(invalid)?;
-    let context = edge.question(&state, caller);
+    let mut context = edge.question(&state, caller);
+    // A token also works without a session, so no connector would check the address.
+    let is_unresolved = edge.decider.indexes(&state).segments.addresses_of(&endpoint.host).is_empty();
+    if is_unresolved && ask.kind == ServerKind::Kubernetes.name() {
+        context.unknown.insert(policy::Fact::Address);
+    }
     let accounts = edge.accounts(&state, caller, &endpoint, context.clone());
     let accounts = accounts.filter(|it| it.kind.name() == ask.kind).ok_or(Refusal::NotApplicable)?;
     let kind = accounts.kind;

@@ -130,17 +130,8 @@ async fn relayed(edge: &Edge, request: DialRequest) -> Result<DialReply, Session
     allowed(edge, connector, &request.principal, &request.context, &asked)?;
     let end = edge.ends.connector(connector).ok_or_else(|| dial::absent(edge, connector))?;
     let answer = dial::ask_here(edge, &end, asked).await?;
-    let selvedge_proto::control::DialAnswer {
-        code,
-        app_rtt_us,
-        address,
-        taken,
-        elsewhere,
-        same_server,
-        blocked_by,
-        ..
-    } = answer;
-    Ok(DialReply { code, app_rtt_us, address, taken, elsewhere, same_server, blocked_by })
+    let selvedge_proto::control::DialAnswer { code, app_rtt_us, address, taken, blocked_by, .. } = answer;
+    Ok(DialReply { code, app_rtt_us, address, taken, blocked_by })
 }
 
 /// Repeats the caller's evaluation, and checks that the connector serves the requested segment.

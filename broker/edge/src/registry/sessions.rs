@@ -41,8 +41,6 @@ pub(crate) struct Session {
     pub(crate) dialled: OnceLock<Endpoint>,
     /// What its connector has resolved the name to.
     pub(crate) resolved: Mutex<Option<Resolved>>,
-    /// Of the names that its connector has compared with its address: those that differ, and those that are the same.
-    pub(crate) compared: Mutex<(Vec<String>, Vec<String>)>,
     /// Set if a policy denies that address.
     pub(crate) denied_address: OnceLock<Box<DeniedAddress>>,
     /// The connector's block list that has refused it.
@@ -158,7 +156,6 @@ impl Session {
             code: OnceLock::new(),
             dialled: OnceLock::new(),
             resolved: Mutex::default(),
-            compared: Mutex::default(),
             lacking: OnceLock::new(),
             denied_address: OnceLock::new(),
             blocked_by: OnceLock::new(),

@@ -2,6 +2,7 @@
 
 pub(crate) mod agents;
 pub(crate) mod branding;
+pub(crate) mod locations;
 pub(crate) mod phones;
 pub(crate) mod portal_settings;
 pub(crate) mod portal_tokens;

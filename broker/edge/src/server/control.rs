@@ -449,6 +449,7 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
             end.send(Out::LeaseLeft(LeaseLeft { nonce: ask.nonce, left_ms, is_ending: lease::is_ending(edge) }));
         }
         In::OfflineAsk(ask) if is_connector => offline::answer(edge, end, &ask),
+        In::Locations(found) if is_connector => crate::roles::locations::take(edge, end.subject, found),
         In::Health(health) if is_connector => {
             if health.hop_stalled {
                 end.hop_stalled.notify_waiters();
@@ -531,6 +532,7 @@ fn take(edge: &Arc<Edge>, end: &Arc<End>, message: In) {
         }
         In::Health(_)
         | In::OfflineAsk(_)
+        | In::Locations(_)
         | In::DialAnswer(_)
         | In::JoinAhead(_)
         | In::SessionReport(_)

@@ -100,7 +100,10 @@ impl Destinations {
 fn determine(edge: &Edge, end: &End) -> (Out, Version) {
     let state = &edge.ground.state();
     let (message, until_ms) = if end.kind() == Kind::Connector {
-        (Out::Targets(targets(state, end.subject)), u64::MAX)
+        (
+            Out::Targets(crate::roles::locations::with_names(edge, state, end.subject, targets(state, end.subject))),
+            u64::MAX,
+        )
     } else {
         let zones = |is_meant: fn(&Zone) -> bool| state.rows().filter(is_meant).map(|zone| zone.name).collect();
         let (zones, pass, search) = (zones(|_| true), zones(|zone| zone.pass), zones(|zone| zone.search));

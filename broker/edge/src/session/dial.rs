@@ -181,8 +181,7 @@ async fn try_dial(
             0
         };
     let dial = Dial { leg, hop: hop_id, ..message(edge, &state, session, segment, connector, &ticket, hop.is_some()) };
-    let is_slow = is_detour || !dial.compare.is_empty();
-    let confirm_by = begun + if is_slow || is_patient { READY_TIMEOUT } else { CONFIRM_TIMEOUT };
+    let confirm_by = begun + if is_detour || is_patient { READY_TIMEOUT } else { CONFIRM_TIMEOUT };
     let answer = first_answer(ways, |via| ask(edge, &state, session, via, connector, dial.clone()));
     let mut taken = None;
     tokio::pin!(answer);
@@ -308,7 +307,6 @@ pub(super) fn message(
         balance: segment.balance,
         offline: session.offline.as_ref().map_or_else(String::new, |_| segment.id().to_string()),
         confined_to: segment.confined_to.clone(),
-        compare: if segment.confined_to.is_empty() { Vec::new() } else { edge.names_to_compare(session, state) },
         source: session
             .caller
             .behind
@@ -356,8 +354,8 @@ async fn ask(
             })?;
             let reply = reply.into_inner();
             let session = session.id.to_be_bytes().to_vec();
-            let DialReply { code, app_rtt_us, address, taken, elsewhere, same_server, blocked_by } = reply;
-            Ok(DialAnswer { session, code, app_rtt_us, address, taken, elsewhere, same_server, blocked_by, leg: 0 })
+            let DialReply { code, app_rtt_us, address, taken, blocked_by } = reply;
+            Ok(DialAnswer { session, code, app_rtt_us, address, taken, blocked_by, leg: 0 })
         }
     }
 }

@@ -62,7 +62,7 @@ pub(crate) async fn dial(
     session.leg.hold_ms.store(leg.hold_ms, Ordering::Relaxed);
     let message = dial::message(edge, &state, session, segment, end.subject, &spare.ticket, true);
     let message = Dial { leg: Some(leg), hop: spare.id, on_spare: true, ..message };
-    let within = if is_patient || !message.compare.is_empty() { READY_TIMEOUT } else { CONFIRM_TIMEOUT };
+    let within = if is_patient { READY_TIMEOUT } else { CONFIRM_TIMEOUT };
     let durable = async { record.durable().await.is_ok() }.shared();
     let early = pin!(async {
         if is_any_address && durable.clone().await {

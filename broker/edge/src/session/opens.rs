@@ -418,6 +418,7 @@ impl<'a> Denial<'a> {
 
     pub(crate) async fn by_policy(&self, state: &State, verdict: &Verdict) -> Refused {
         let record = self.record(state, verdict.reason.code(), Some(verdict));
+        let record = Denied { detail: verdict.same_server_cause().unwrap_or_default(), ..record };
         self.answer(record, SessionCode::Refused).await
     }
 

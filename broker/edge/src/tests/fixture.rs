@@ -361,8 +361,8 @@ pub(super) fn segment(name: &str, host: &str, group: &str) -> spec::Object {
         inclusive: false,
         connector_groups: vec![group.into()],
         groups: Vec::new(),
-        idle_timeout_s: 0,
-        absolute_timeout_s: 0,
+        idle_timeout_s: Some(0),
+        absolute_timeout_s: Some(0),
         ..spec::Segment::default()
     })
 }

@@ -15,6 +15,7 @@ mod fixture;
 mod lease;
 mod lifecycle;
 mod lists;
+mod locations;
 mod old_builds;
 mod opens;
 mod outliers;

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 use selvedge_broker_core::decision::{Decider, Indexes};
+use selvedge_domain::history::{Chain, transitions};
 use selvedge_domain::policy::{self, Accounts, CLOCK_SKEW_MS, CREDENTIAL_LIFE_MS, Context, Request};
 use selvedge_domain::segment::Endpoint;
 use selvedge_domain::spec::ServerKind;
@@ -83,6 +84,30 @@ impl RecentStates {
 }
 
 impl Edge {
+    /// Reads the states in which credentials may have been issued before this process began. `history` gives a state's records,
+    /// newest first. Blocks.
+    pub fn recall_recent_states<I: Iterator<Item = Vec<u8>>>(&self, history: impl Fn(&State) -> I) {
+        let present = self.ground.state();
+        if !has_server_keys(&present) {
+            return;
+        }
+        let since_ms = self.ground.now_ms().saturating_sub(CREDENTIAL_LIFE_MS + CLOCK_SKEW_MS);
+        let mut chain = Chain::new(&present, history(&present));
+        let count = std::iter::from_fn(|| chain.next_after(since_ms).ok().flatten()).count() as u64;
+        let mut replaced = VecDeque::new();
+        let from = present.history().number.saturating_sub(count);
+        let reached = transitions(&present, from, None, history(&present), |transition| {
+            let state = (Arc::new(transition.before.clone()), self.decider.indexes(transition.before));
+            let touched = Touched { all: true, ..Touched::default() };
+            replaced.push_front(Replaced { state, at_ms: transition.time_ms, touched });
+        });
+        if let Err(error) = reached {
+            tracing::debug!(%error, "the history of recent credentials is incomplete");
+        }
+        *self.recent_states.0.lock() =
+            Recent { newest: Some((present.clone(), self.decider.indexes(&present))), replaced };
+    }
+
     /// The accounts of a caller at an endpoint.
     pub(crate) fn accounts(
         &self,

@@ -1,4 +1,4 @@
-//! Applies denied and allotted networks to the address that a session's name resolves to.
+//! Applies restrictions and allotted networks to the address that a session's name resolves to.
 
 use std::net::IpAddr;
 
@@ -16,7 +16,6 @@ impl Edge {
     /// Takes the address that a connector has connected to, and cuts the session if a policy denies that.
     pub(crate) fn judge_resolved(&self, session: &Session, answer: DialAnswer) -> Result<(), SessionCode> {
         let address: Option<IpAddr> = answer.address.parse().ok();
-        *session.compared.lock() = (answer.elsewhere, answer.same_server);
         // Stored before the state is read, so that a change that is not in this state finds it.
         *session.resolved.lock() = Some(address.map_or(Resolved::Unknown, Resolved::Address));
         let state = self.ground.state();
@@ -28,22 +27,12 @@ impl Edge {
             return if self.judge_again(session, &state, false) { Err(SessionCode::Refused) } else { Ok(()) };
         }
         let address = address.map_or("an address that its connector did not report".to_owned(), |it| it.to_string());
-        let denied = verdict.covering.iter().find(|it| it.by == policy::SAME_SERVER).map(|it| it.name.clone());
-        let alias = || verdict.aliases.first().map(Host::to_string);
-        let detail = match verdict.disabled_server.clone().or(denied).or_else(alias) {
-            Some(denied) => format!("the name resolves to {address}, which may be a server of `{denied}`"),
-            None => format!("the name resolves to {address}"),
-        };
+        let cause = verdict.same_server_cause().map(|cause| format!(": {cause}")).unwrap_or_default();
+        let detail = format!("the name resolves to {address}{cause}");
         let inputs = self.inputs_of(&state, request.principal, &request.context);
         let _ = session.denied_address.set(Box::new(DeniedAddress { verdict, detail, inputs }));
         session.cut_for(SessionCode::Refused);
         Err(SessionCode::Refused)
-    }
-
-    /// The names of denied applications that the connector must compare with a session's address.
-    pub(crate) fn names_to_compare(&self, session: &Session, state: &State) -> Vec<String> {
-        let Indexes { segments, policies, .. } = &*self.decider.indexes(state);
-        policy::names_to_compare(state, segments, policies, session.caller.principal, &session.endpoint)
     }
 
     /// Returns true if no address would be denied. The session is then judged as if it could have any, until it has one.
@@ -51,9 +40,10 @@ impl Edge {
         let state = self.ground.state();
         let indexes = self.decider.indexes(&state);
         let request = self.request_for(session, Some(Resolved::Unknown), &state, &indexes);
-        // Only the connector's response shows whether this is the server of a disabled application.
+        // Only the connector's response shows whether this is a restricted server.
         let is_allowed = !is_user_egress(session, &indexes)
-            && !policy::has_possible_aliases(&indexes.segments, &indexes.policies, &session.endpoint)
+            && (matches!(session.endpoint.host, Host::Address(_))
+                || !policy::may_be_restricted_server(&indexes.segments, &indexes.policies, &session.endpoint, None))
             && request.is_none_or(|it| policy::decide(&state, &indexes.segments, &indexes.policies, &it).allowed);
         *session.resolved.lock() = is_allowed.then_some(Resolved::Unknown);
         is_allowed
@@ -78,9 +68,7 @@ impl Edge {
         indexes: &Indexes,
     ) -> Option<Request> {
         let (endpoint, segments) = (&session.endpoint, &indexes.segments);
-        // An address is judged as it is, unless it may be that of a denied name.
-        let is_settled = || !policy::has_possible_aliases(segments, &indexes.policies, endpoint);
-        if matches!(endpoint.host, Host::Address(_)) && (resolved.is_none() || is_settled()) {
+        if matches!(endpoint.host, Host::Address(_)) {
             return None;
         }
         let at_gateway = session.dialled.get().and_then(|dialled| match dialled.host {
@@ -94,12 +82,13 @@ impl Edge {
             Resolved::Unknown => segments.covering_any_address(endpoint, &matched),
         };
         let is_confined = matched.first().is_some_and(|first| !first.confined_to.is_empty());
-        if covering.is_empty() && !is_confined && !is_user_egress(session, indexes) {
+        let address = if let Resolved::Address(address) = resolved { Some(address) } else { None };
+        let is_restricted = || policy::may_be_restricted_server(segments, &indexes.policies, endpoint, address);
+        if covering.is_empty() && !is_confined && !is_restricted() && !is_user_egress(session, indexes) {
             return None;
         }
         let mut context =
             session.caller.context(state, self.ground.now_ms(), self.region_of(session), session.program.clone());
-        (context.elsewhere, context.same_server) = session.compared.lock().clone();
         match resolved {
             Resolved::Address(address) => context.resolved = Some(address),
             Resolved::Unknown => drop(context.unknown.insert(Fact::Address)),

@@ -8,7 +8,7 @@ use selvedge_broker_context::names::some_of;
 use selvedge_broker_core::decision::Indexes;
 use selvedge_broker_identity::login::CHECK_INTERVAL;
 use selvedge_cluster::Status;
-use selvedge_domain::policy::{self, GapKind, Principal};
+use selvedge_domain::policy::{self, Principal};
 use selvedge_domain::rows::{Account, Agent, Directory, Group, Login, MailStatus, Maker, Site};
 use selvedge_domain::state::Table;
 use selvedge_domain::{Id, State};
@@ -20,15 +20,7 @@ const MISSED_CHECKS_MAX: u64 = 4;
 
 pub(crate) fn findings(context: &JobsContext, state: &State, status: &Status) -> Vec<Finding> {
     let indexes = context.decider.indexes(state);
-    let gap = |gap: policy::Gap| {
-        let kind = match gap.kind {
-            GapKind::Address => FindingKind::DenyPassedByAddress,
-            GapKind::Egress => FindingKind::DenyPassedByEgress,
-        };
-        Finding::new(kind, Subject::Named(&gap.policy), gap.message, gap.advice)
-    };
-    let mut findings: Vec<Finding> =
-        policy::gaps(state, &indexes.segments, &indexes.policies).into_iter().map(gap).collect();
+    let mut findings = unknown_addresses(state, &indexes);
     findings.extend(oversized_rules(context, state));
     findings.extend(leavers(state, status.now_ms));
     findings.extend(twins(state));
@@ -43,6 +35,27 @@ pub(crate) fn findings(context: &JobsContext, state: &State, status: &Status) ->
         findings.extend(ended_by_raising(context, state));
     }
     findings
+}
+
+/// Restricted applications whose servers may still be reached by address.
+fn unknown_addresses(state: &State, indexes: &Indexes) -> Vec<Finding> {
+    let next = "list the hosts in full, make them resolve at its connectors, or add their addresses to its `networks`";
+    let finding = |closure: policy::Closure| {
+        Some(Finding::new(
+            FindingKind::AddressUnknown,
+            Subject::Named(&closure.application),
+            closure.uncovered_text()?,
+            next,
+        ))
+    };
+    policy::closures(state, &indexes.segments, &indexes.policies).into_iter().filter_map(finding).collect()
+}
+
+/// What else restrictions close, and who stays denied after leaving a group.
+pub(crate) fn notes(context: &JobsContext, state: &State) -> Vec<String> {
+    let indexes = context.decider.indexes(state);
+    let closures = policy::closures(state, &indexes.segments, &indexes.policies);
+    closures.iter().filter_map(policy::Closure::closes_text).chain(state.former_member_notes()).collect()
 }
 
 /// Agents whose site has more rules than they can take.
@@ -71,7 +84,7 @@ fn leavers(state: &State, now_ms: u64) -> Vec<Finding> {
     }
     let finding = |(id, (name, count)): (Id, (String, usize))| {
         let message = format!(
-            "`{name}` was offboarded or lost their role, but credentials that they created still work ({count})"
+            "`{name}` was offboarded or lost their role, and nobody has adopted the credentials that they created ({count})"
         );
         let next = format!(
             "see them with `selvedge key list --made-by {id}`, then run `key revoke` or `key adopt` with the same option"

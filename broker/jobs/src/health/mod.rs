@@ -76,6 +76,7 @@ fn examine(context: &JobsContext, of_others: Vec<Finding>) -> Health {
     findings.extend(of_web);
     notes.extend(note);
     notes.extend(phones::notes(context, &state));
+    notes.extend(access::notes(context, &state));
     notes.extend(crate::ca::health::root_key_note(context, &broker));
     findings.extend(of_others);
     Health { healthy: findings.is_empty(), broker, findings, notes }

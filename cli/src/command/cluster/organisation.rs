@@ -62,7 +62,7 @@ pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<Exi
         }
         Command::Delete(change) => {
             anyhow::ensure!(
-                !matches!(&stored, Some(Object::Organisation(it)) if it.approve_devices),
+                !matches!(&stored, Some(Object::Organisation(it)) if it.approve_devices()),
                 "this would let new devices in without approval: first run `selvedge organisation set --approve-devices false`"
             );
             let deletes = vec![stored.context(NOT_SET)?.key()];
@@ -103,7 +103,7 @@ impl Set {
             display_name,
             help: self.help_contact.clone().unwrap_or(old.help),
             logo,
-            approve_devices: self.approve_devices.unwrap_or(old.approve_devices),
+            approve_devices: self.approve_devices.or(old.approve_devices),
             password_recovery: self.password_recovery.unwrap_or(old.password_recovery),
             login_life_s: self
                 .login_life

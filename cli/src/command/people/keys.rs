@@ -209,7 +209,7 @@ pub enum Key {
     },
     /// Take over the API tokens, join tokens and join rules of an offboarded administrator
     ///
-    /// Until then they keep working, but cannot give anybody an administrator's role. Their secrets stay the same, so
+    /// Until then their API tokens and join tokens are suspended. Their secrets stay the same, so
     /// replace any that the former administrator may still know. Their open invitations and one-time codes are revoked.
     #[command(arg = output::json_flag())]
     Adopt {

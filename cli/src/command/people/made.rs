@@ -48,7 +48,9 @@ pub(crate) fn changed(answer: Verbatim<ChangedMaker>, what: &str) -> anyhow::Res
     let made = answer.made.clone().filter(|made| !output::is_json() && !made.credentials.is_empty());
     let exit = crate::command::changed(&answer.map(|answer| answer.changed), what)?;
     if let Some(made) = &made {
-        output::line("\nThey created these credentials, which are not revoked:")?;
+        output::line(
+            "\nThey created these credentials, which are not revoked (a leaver's API and join tokens are suspended):",
+        )?;
         show(made)?;
         output::line(format_args!("To revoke them: selvedge key revoke --made-by {}", output::cell(&made.maker)))?;
         output::line(format_args!("To keep them:   selvedge key adopt --made-by {}", output::cell(&made.maker)))?;

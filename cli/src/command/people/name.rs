@@ -43,6 +43,12 @@ pub struct Settle {
     name: Option<String>,
     #[command(flatten)]
     answer: Answer,
+    /// The name is a denied group's: stop denying its former members
+    #[arg(long, conflicts_with_all = ["same", "different", "earlier", "by_external_id"])]
+    release: bool,
+    /// With `--release`: only this user
+    #[arg(long, value_name = "NAME", requires = "release")]
+    user: Option<String>,
     /// The earlier holder, such as `ann#1-5` (default: the latest for `--same`, all for `--different`)
     #[arg(long, value_name = "NAME")]
     earlier: Option<String>,
@@ -142,14 +148,14 @@ async fn show(client: &Client, name: &str) -> anyhow::Result<()> {
 }
 
 async fn settle(client: &Client, args: Settle) -> anyhow::Result<ExitCode> {
-    let Settle { name, answer, earlier, directory, kind, dry_run, yes, wait, .. } = args;
+    let Settle { name, answer, release, user, earlier, directory, kind, dry_run, yes, wait, .. } = args;
     let request = |settlement| SettleRequest {
-        earlier: earlier.clone(),
+        earlier: earlier.clone().or(user.clone()),
         directory: directory.clone(),
         kind,
         ..SettleRequest::preview(name.clone(), settlement)
     };
-    let Some(settlement) = answer.settlement() else {
+    let Some(settlement) = answer.settlement().or(release.then_some(Settlement::Released)) else {
         return compare(client, [Settlement::Same, Settlement::Different].map(request)).await;
     };
     let preview: Verbatim<Settled> = client.ask(SETTLE, &request(settlement)).await?;

@@ -37,6 +37,9 @@ pub struct Apply {
     /// Allow `--prune` to delete most or all objects of a kind
     #[arg(long, requires = "prune")]
     confirm_deletes: bool,
+    /// Also remove the end dates, approvals, shorter lifetimes and denied members that the files omit
+    #[arg(long)]
+    loosen: bool,
     /// Show what would change without changing it
     #[arg(long)]
     dry_run: bool,
@@ -99,6 +102,9 @@ pub struct Diff {
     /// Exit with 1 only if anybody may gain access or a role, instead of on any change
     #[arg(long)]
     fail_on_gain: bool,
+    /// Include what `apply --loosen` would remove
+    #[arg(long)]
+    loosen: bool,
 }
 
 /// Delete a configuration object.
@@ -196,6 +202,7 @@ pub(crate) async fn apply(args: Apply, global: &Global) -> anyhow::Result<ExitCo
         dry_run: args.dry_run,
         prune: args.prune,
         confirm_deletes: args.confirm_deletes,
+        loosen: args.loosen,
         reason: args.reason,
         managed_by: args.managed_by,
     };
@@ -236,6 +243,8 @@ async fn apply_parts(client: &Client, contents: &Contents, args: &Apply) -> anyh
         let body = ApplyRequest {
             reason: args.reason.clone(),
             managed_by: args.managed_by.clone(),
+            confirm_deletes: args.confirm_deletes,
+            loosen: args.loosen,
             ..part.request(args.dry_run)
         };
         let answer = client.change_with(Method::POST, "/api/v1/apply", &[effects::query()], &body, args.wait).await;
@@ -409,7 +418,7 @@ pub(crate) async fn diff(args: Diff, global: &Global) -> anyhow::Result<ExitCode
     let client = crate::command::client(global)?;
     let before = all(&client, &[]).await?;
     let objects = &contents.objects;
-    let shown = bulk::with_omitted(&before.objects, objects);
+    let shown = bulk::with_omitted(&before.objects, objects, args.loosen);
     // The broker does the comparison, because it knows which texts mean the same.
     let mut body =
         ApplyRequest { objects: objects.clone(), dry_run: true, prune: args.prune, ..ApplyRequest::default() };
@@ -419,6 +428,7 @@ pub(crate) async fn diff(args: Diff, global: &Global) -> anyhow::Result<ExitCode
         anyhow::ensure!(parts.len() == 1, "{}: `diff` is limited to one transaction", bulk::SEVERAL);
         body = parts[0].request(true);
     }
+    body.loosen = args.loosen;
     let mut answer: Verbatim<ApplyAnswer> =
         match client.change(Method::POST, "/api/v1/apply", &body, Wait::Committed).await {
             Ok(answer) => answer,

@@ -55,9 +55,10 @@ fn old(before: &[Object]) -> Old<'_> {
 }
 
 /// The objects with the stored values of the fields that a file may omit.
-pub fn with_omitted(before: &[Object], objects: &[Object]) -> Vec<Object> {
+pub fn with_omitted(before: &[Object], objects: &[Object], loosens: bool) -> Vec<Object> {
     let old = old(before);
-    objects.iter().map(|object| object.clone().with_omitted(old.get(&folded(object)).copied())).collect()
+    let complete = if loosens { Object::with_loosened } else { Object::with_omitted };
+    objects.iter().map(|object| complete(object.clone(), old.get(&folded(object)).copied())).collect()
 }
 
 /// Lists what would change, as far as that can be determined without a broker.

@@ -63,13 +63,19 @@ pub struct Delete {
     /// Also remove it from the objects that name it, and delete those that serve only it; preview with `--dry-run`
     #[arg(long)]
     with_dependents: bool,
+    /// Also lift what it restricts: a denied group's members, an organisation's device approval and shorter sign-ins, or an
+    /// application's hosts inside a wider one
+    #[arg(long)]
+    loosen: bool,
 }
 
 impl Delete {
     pub async fn run(self, kind: Kind, global: &Global) -> anyhow::Result<ExitCode> {
         let has_dependents = matches!(kind, Kind::Group | Kind::Segment | Kind::SegmentGroup);
         if !self.with_dependents {
-            let deleted = self.object.run(kind, global).await;
+            let deletes = vec![Key { kind, name: self.object.name }];
+            let request = ApplyRequest { deletes, loosen: self.loosen, ..ApplyRequest::default() };
+            let deleted = self.object.change.apply(&crate::command::client(global)?, request).await;
             return if has_dependents { deleted.map_err(with_hint) } else { deleted };
         }
         ensure!(has_dependents, "`--with-dependents` is for groups, applications and application groups");
@@ -80,10 +86,8 @@ impl Delete {
         }
         let key = Key { kind, name: stored_name(&client, kind, self.object.name).await? };
         let deletion = Deletion::plan(&existing.objects, &key);
-        if let Some(wider) = deletion.wider.first() {
-            bail!("everybody with access to `{wider}` could then reach its hosts: use `selvedge app delete --force`");
-        }
-        self.object.change.apply(&client, request(deletion, existing.revision)?).await
+        let request = ApplyRequest { loosen: self.loosen, ..request(deletion, existing.revision)? };
+        self.object.change.apply(&client, request).await.map_err(with_hint)
     }
 }
 
@@ -102,6 +106,11 @@ pub fn with_hint(mut error: anyhow::Error) -> anyhow::Error {
         && code.as_str() == "in_use"
     {
         detail.push_str(": change or delete that first, or try `--with-dependents --dry-run`");
+    }
+    if let Some(api::Error::Refused { code, detail, .. }) = error.downcast_mut::<api::Error>()
+        && code.as_str() == "unconfirmed"
+    {
+        detail.push_str(": to delete it anyway, run `selvedge app delete --force`");
     }
     error
 }

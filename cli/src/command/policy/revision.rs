@@ -54,6 +54,9 @@ pub enum Revision {
         /// Roll back even if this deletes a policy test that expects a denial, and allows that access
         #[arg(long)]
         drop_tests: bool,
+        /// Also undo end dates, approvals, shorter lifetimes, additions to denied groups and removals of leads
+        #[arg(long)]
+        loosen: bool,
         /// Wait until the change is `committed` by a majority or `enforced` by every broker (exits with 1 on timeout)
         #[arg(long, value_enum, default_value_t, hide_possible_values = true)]
         wait: Wait,
@@ -82,7 +85,7 @@ pub(crate) async fn run(command: Revision, global: &Global) -> anyhow::Result<Ex
         }
         Revision::Show { revision } => _ = diff(&client, revision.saturating_sub(1), Some(revision)).await?,
         Revision::Diff { from, to } => return diff(&client, from, to).await,
-        Revision::Rollback { to, reason, dry_run, drop_tests, wait } => {
+        Revision::Rollback { to, reason, dry_run, drop_tests, loosen, wait } => {
             let restored = |list: ObjectList| {
                 let is_restored = |object: &Object| !KEPT.contains(&object.key().kind) && !object.is_published();
                 (list.revision, list.objects.into_iter().filter(is_restored).collect::<Vec<_>>())
@@ -102,6 +105,7 @@ pub(crate) async fn run(command: Revision, global: &Global) -> anyhow::Result<Ex
             for part in parts {
                 let mut body = part.request(dry_run);
                 body.expect_revision = Some(revision);
+                body.loosen = loosen;
                 // Without the field, an object would stay disabled.
                 for object in body.objects.iter_mut().filter(|object| has_disabled && object.disabled().is_none()) {
                     object.set_disabled(Some(false));

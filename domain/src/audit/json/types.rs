@@ -65,6 +65,7 @@ events! {
         kind: String = r.kind().as_str() => "`User`, `Group` or `Workload`.",
         former_names: Vec<String> = texts(&r.names) => "The names that they have given up, and that still mean them.",
         same_as: Vec<Id> = same_as(r) => "The holders who are the same.",
+        former_members: Vec<Id> => "For a denied group: the users who stay denied after leaving it.",
         different_from: Vec<Id> = r.different.as_slice() => "Later holders who are somebody else.",
     }
     /// A directory was created or changed.
@@ -140,6 +141,7 @@ events! {
         networks: Vec<String> => "Networks in CIDR form.",
         internet: bool => "Its destinations are on the internet.",
         exit: bool => "It is an exit.",
+        shares_address: bool => "Restrictions on it do not cover its addresses.",
         hide_destinations: bool => "Allowed sessions are recorded without their destination.",
         credential: spec::ServerKind = r.credential() => "The kind of server for which brokers sign credentials.",
         ports: Vec<EventPortRange> = list::<_, EventPortRange>(&r.ports) => "Its ports.",
@@ -217,7 +219,7 @@ events! {
         display_name: String = r.spec.display_name.clone() => "The name that users see.",
         help: String = r.spec.help.clone() => "Where users get help.",
         logo: String = crate::logo::summary(&r.spec.logo) => "A short hash of the logo, if there is one.",
-        approve_devices: bool = r.spec.approve_devices => "True if new devices need approval.",
+        approve_devices: bool = r.spec.approve_devices() => "True if new devices need approval.",
         password_recovery: bool = r.spec.password_recovery => "True if passwords can be recovered by mail.",
         login_life_s: u32 = r.spec.login_life_s => "Lifetime of local sign-ins, in seconds; 0 for the default.",
     }
@@ -356,6 +358,11 @@ events! {
         number: u32 => "Index of the address in the pool.",
         principal: Option<Id> => "The user or workload that first asked for it.",
         used_ms: u64 => "Time of last use, to the day.",
+    }
+    /// Connectors found other addresses for a host name. Restrictions on the name cover them.
+    "location.put" LocationPut(r: rows::Location) {
+        id: SetId, name: String,
+        addresses: Vec<String> => "Its addresses, including those of the last ten minutes.",
     }
     /// An update plan changed. Machines are given as `kind/ID`.
     "update_plan.put" UpdatePlanPut(r: rows::UpdatePlan) {

@@ -5,7 +5,6 @@
 //! depends on who is connected, which only the proposer knows.
 
 use crate::command::{ActorKind, CaStep, ChangeCa, Rejected, RejectedCode};
-use crate::decide::people::leaver;
 use crate::decide::{Draft, invalid};
 use crate::event::Event;
 use crate::permission::Permission;
@@ -17,7 +16,6 @@ pub(crate) fn change(draft: &mut Draft, change: &ChangeCa) -> Result<(), Rejecte
         draft.need_broker()?;
     } else {
         draft.need(Permission::Own)?;
-        leaver::need_maker(draft, "change the certificate authority (CA)")?;
     }
     let step = change.step.as_ref().ok_or_else(|| invalid("the step is missing"))?;
     let mut ca = match step {

@@ -173,12 +173,11 @@ pub(crate) fn enrol(draft: &mut Draft, enrol: &Enrol) -> Result<(), Rejected> {
         return Ok(());
     }
     // A broker can do as much as an owner's token.
-    if key.kind() == EnrolKind::Broker
-        && draft.state.departed_maker(CredentialKind::AdminToken, key.maker.clone()).is_some()
-    {
+    let rank = if key.kind() == EnrolKind::Broker { CredentialKind::AdminToken } else { CredentialKind::JoinToken };
+    if key.kind() != EnrolKind::Device && draft.state.departed_maker(rank, key.maker.clone()).is_some() {
         return Err(Rejected::new(
             RejectedCode::KeyVoid,
-            "the join token was created by a former owner: create a new one",
+            "the join token is suspended, because its creator has left: an administrator can adopt it with `selvedge key adopt`",
         ));
     }
     if key.uses >= key.uses_max {
@@ -251,6 +250,7 @@ fn make(draft: &mut Draft, key: &EnrolKey, name: &str, enrol: &Enrol) -> Result<
             draft.emit(Event::DevicePut(Device {
                 id: Some(id),
                 user: Some(target),
+                disabled_by: 0,
                 name: name.to_owned(),
                 key_sha256: enrol.key_sha256.clone(),
                 generation: 1,

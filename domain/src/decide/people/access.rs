@@ -2,6 +2,7 @@
 
 use super::{directory, maker};
 use crate::command::{CreateToken, MoveConnector, PutDirectory, Rejected, RejectedCode, Revoke, Subject};
+use crate::credential::CredentialKind;
 use crate::decide::cluster::secret;
 use crate::decide::machines::posture;
 use crate::decide::{Draft, check_name, check_secret, invalid, not_found};
@@ -9,7 +10,7 @@ use crate::enrolled::Enrolled;
 use crate::event::Event;
 use crate::id::Id;
 use crate::permission::Permission;
-use crate::rows::{AdminRole, Broker, Connector, ConnectorGroup, Directory, Portal, Token};
+use crate::rows::{AdminRole, Broker, Connector, ConnectorGroup, Device, Directory, Portal, Token};
 use crate::state::{IndexKey, Table};
 
 pub(crate) fn create_token(draft: &mut Draft, create: &CreateToken) -> Result<(), Rejected> {
@@ -111,7 +112,12 @@ pub(crate) fn revoke(draft: &mut Draft, revoke: &Revoke) -> Result<(), Rejected>
     if matches!(subject, Subject::Broker(_)) {
         draft.need(Permission::Own)?;
     }
-    void(draft, subject)
+    let device = if let Subject::Device(id) = subject { draft.state.by_id::<Device>(id) } else { None };
+    void(draft, subject)?;
+    let kinds = [CredentialKind::Login, CredentialKind::PortalToken];
+    device
+        .filter(|device| !device.revoked)
+        .map_or(Ok(()), |device| super::sign_out::device_lost(draft, &device, &kinds))
 }
 
 pub(crate) fn move_connector(draft: &mut Draft, change: &MoveConnector) -> Result<(), Rejected> {

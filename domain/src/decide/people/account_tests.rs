@@ -15,6 +15,7 @@ use crate::{sha256, spec};
 
 mod provisioned;
 mod self_service;
+mod shutting_out;
 mod twins;
 
 const HOUR_MS: u64 = 3_600_000;
@@ -283,9 +284,9 @@ fn a_disabled_owners_token_enables_them_only_if_no_other_owner_could() {
         }
         let disable = |disabled| Body::Disable(Disable { subject: Some(Disabled::User(olga.id)), disabled });
         replica.done(admin, disable(true));
-        assert!(replica.state.need_current_owner(&token, "act").is_err());
+        assert!(replica.state.need(&token, Permission::Own).is_err());
         replica.propose(token.clone(), disable(false));
-        assert_eq!(replica.state.need_current_owner(&token, "act").is_err(), has_other);
+        assert_eq!(replica.state.need(&token, Permission::Own).is_err(), has_other);
         assert_eq!(replica.state.by_id::<User>(olga.id).unwrap().disabled, has_other);
     }
 }
@@ -348,8 +349,8 @@ fn a_voter_recovers_an_owner_after_the_last_one_was_offboarded() {
     replica.done(own.clone(), Body::RevokeToken(RevokeToken { id: first }));
     replica.done(own.clone(), Body::Disable(Disable { subject: Some(Disabled::User(olga.id)), disabled: true }));
     let id = replica.done(Actor::BROKER, Body::RecoverOwner(RecoverOwner { secret_sha256: vec![40; 32] }))[0];
-    assert!(replica.state.need_current_owner(&Actor::token(id, 1), "invite an owner").is_ok());
-    assert!(replica.state.need_current_owner(&left, "invite an owner").is_err());
+    assert!(replica.state.need(&Actor::token(id, 1), Permission::Own).is_ok());
+    assert!(replica.state.need(&left, Permission::Own).is_err());
     assert!(replica.state.need(&own, Permission::Read).is_err());
 }
 

@@ -1,9 +1,10 @@
 //! Disables users and devices, and enables them again.
 //!
 //! **Invariant:** only an administrator lifts a bar: not a directory that deletes and pushes the user again.
-//! **Invariant:** nobody enables an administrator who outranks them, or whom somebody who outranks them has disabled.
+//! **Invariant:** nobody enables an administrator who outranks them, or a user or device that somebody who outranks them has disabled.
 
 use crate::command::{ActorKind, Disable, Disabled, Rejected, SetEndDate};
+use crate::credential::CredentialKind;
 use crate::decide::policy::approval;
 use crate::decide::{Draft, invalid, not_found, register};
 use crate::event::{Deleted, Event};
@@ -19,9 +20,29 @@ pub(crate) fn disable(draft: &mut Draft, disable: &Disable) -> Result<(), Reject
     match subject {
         Disabled::User(id) if disable.disabled => disable_user(draft, id),
         Disabled::User(id) => enable_user(draft, id),
-        Disabled::Device(_) if set(draft, subject, disable.disabled) => Ok(()),
-        Disabled::Device(id) => Err(not_found("device", id)),
+        Disabled::Device(id) => set_device(draft, id, disable.disabled),
     }
+}
+
+fn set_device(draft: &mut Draft, id: Id, disabled: bool) -> Result<(), Rejected> {
+    let old =
+        draft.state.by_id::<Device>(id).filter(|device| !device.revoked).ok_or_else(|| not_found("device", id))?;
+    let disabled_by = if disabled { highest([own_rank(draft), old.disabled_by()]) } else { AdminRole::Unspecified };
+    if !disabled {
+        draft.need_role(old.disabled_by(), || "enabling this device".to_owned())?;
+    }
+    let device = Device { disabled, disabled_by: disabled_by as i32, ..old.clone() };
+    if device != old {
+        draft.emit(Event::DevicePut(device));
+    }
+    if disabled && !old.disabled {
+        super::sign_out::device_lost(draft, &old, &[CredentialKind::Login])?;
+    }
+    Ok(())
+}
+
+fn own_rank(draft: &Draft) -> AdminRole {
+    RANKS.into_iter().find(|role| draft.need_role(*role, String::new).is_ok()).unwrap_or_default()
 }
 
 /// Disables or enables a user or device. Returns false if it does not exist or is revoked.
@@ -49,15 +70,13 @@ pub(crate) fn set(draft: &mut Draft, subject: Disabled, disabled: bool) -> bool 
 fn disable_user(draft: &mut Draft, id: Id) -> Result<(), Rejected> {
     let old = draft.state.by_id::<User>(id).ok_or_else(|| not_found("user", id))?;
     let mut user = User { disabled: true, generation: old.generation + u64::from(!old.disabled), ..old.clone() };
-    if draft.state.roles_of(&old).any(|role| role != AdminRole::Unspecified) {
-        let own = RANKS.into_iter().find(|role| draft.need_role(*role, String::new).is_ok()).unwrap_or_default();
-        user.disabled_by = highest([own, old.disabled_by()]) as i32;
-    }
+    user.disabled_by = highest([own_rank(draft), old.disabled_by()]) as i32;
     // First: the actor may be disabling themselves.
     approval::end_all(draft, id, "the user was disabled");
     if user != old {
-        draft.emit(Event::UserPut(user));
+        draft.emit(Event::UserPut(user.clone()));
     }
+    super::twin::shut_out(draft, &user);
     Ok(())
 }
 
@@ -71,7 +90,7 @@ fn enable_user(draft: &mut Draft, id: Id) -> Result<(), Rejected> {
     let mut roles: Vec<AdminRole> = bars.iter().map(Bar::disabled_by).collect();
     let user = user.filter(|user| user.disabled);
     roles.extend(user.iter().flat_map(|user| draft.state.roles_of(user).chain([user.disabled_by()])));
-    roles.into_iter().try_for_each(|role| draft.need_role(role, || "enabling this administrator".to_owned()))?;
+    roles.into_iter().try_for_each(|role| draft.need_role(role, || "enabling this user".to_owned()))?;
     for bar in bars {
         draft.emit(Event::Deleted(Deleted { table: Table::Bar as u32, id: bar.id, name: bar.user_name.clone() }));
         if bar.expires_ms != 0 {

@@ -1,6 +1,6 @@
 //! How the users of a directory sign in.
 
-use super::{account, claims, leaver, login, sign_out};
+use super::{account, claims, login, sign_out};
 use crate::command::{Rejected, RejectedCode};
 use crate::credential::CredentialKind;
 use crate::decide::{Draft, invalid, not_found};
@@ -50,7 +50,7 @@ pub(crate) fn put(draft: &mut Draft, settings: &spec::Directory) -> Result<(), R
     if before.claims != settings.claims {
         claims::settings_changed(draft, id, &before.claims, &settings.claims);
     }
-    if before.codes != settings.codes && settings.codes() == spec::Codes::Enrol {
+    if before.codes() != settings.codes() && settings.codes() == spec::Codes::Enrol {
         claims::logins_in(draft, id).iter().filter(|row| row.is_by_code()).for_each(|row| login::end(draft, row));
     }
     let row = match &old {
@@ -94,14 +94,7 @@ pub(crate) fn need_owner_if_it_has_roles(
     directory: Id,
     what: impl Fn() -> String,
 ) -> Result<(), Rejected> {
-    let need_owner = |which: &str| {
-        draft.need_role(AdminRole::Owner, || format!("{}, {which},", what()))?;
-        leaver::need_maker(draft, "change a directory that can have administrators")
-    };
-    let is_lead = |user: User| draft.state.scope_of_user(&user).is_some();
-    if draft.departed_maker.is_some() && draft.state.rows_of::<User>(directory, 0).any(is_lead) {
-        leaver::need_maker(draft, "change a directory that has team leads")?;
-    }
+    let need_owner = |which: &str| draft.need_role(AdminRole::Owner, || format!("{}, {which},", what()));
     let has_role = |group: Group| group.role() != AdminRole::Unspecified;
     if draft.state.rows_of::<Group>(directory, 0).any(has_role) {
         need_owner("whose groups have roles")?;
@@ -161,7 +154,7 @@ fn check(settings: &spec::Directory) -> Result<(), Rejected> {
     if spec::UserAttribute::try_from(settings.attribute).is_err() {
         return wrong("`attribute` must be `externalId` or `userName`".to_owned());
     }
-    if spec::Enrolling::try_from(settings.enrol).is_err() {
+    if spec::Enrolling::try_from(settings.enrol.unwrap_or_default()).is_err() {
         return wrong("`enrol` must be `browser`, `never` or `code`".to_owned());
     }
     if spec::Codes::try_from(settings.codes).is_err() {

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::local::conflict;
-use super::{bar, leaver, local_group, user_list};
+use super::{bar, local_group, user_list};
 use crate::command::{GroupChanges, SetEndDate};
 use crate::decide::policy::{approval, revision};
 use crate::decide::{Draft, invalid, not_found};
@@ -63,13 +63,14 @@ pub(crate) fn of_policy(policy: &spec::Policy) -> Result<u64, Rejected> {
     }
 }
 
-/// The end date of each member of a group in a file.
+/// The end date of each member of a group in a file: 0 if it is omitted, and `u64::MAX` for `never`.
 pub(crate) fn of_members(group: &spec::Group) -> Result<BTreeMap<&str, u64>, Rejected> {
     let wrong = |why: String| invalid(format!("group `{}`: {why}", group.name));
     let mut dates: BTreeMap<&str, u64> = group.users.iter().map(|name| (name.as_str(), 0)).collect();
     for (name, date) in &group.expires {
         let stray = || wrong(format!("`{name}` has an end date, but is not in `users`"));
-        *dates.get_mut(name.as_str()).ok_or_else(stray)? = parse(date).map_err(|error| wrong(error.to_string()))?;
+        let parsed = if date == crate::end_date::NEVER { Ok(u64::MAX) } else { parse(date) };
+        *dates.get_mut(name.as_str()).ok_or_else(stray)? = parsed.map_err(|error| wrong(error.to_string()))?;
     }
     Ok(dates)
 }
@@ -188,11 +189,9 @@ fn check_is_ahead(draft: &Draft, expires_ms: u64) -> Result<(), Rejected> {
 }
 
 fn set_on_user(draft: &mut Draft, user: User, expires_ms: u64) -> Result<(), Rejected> {
-    if is_later(expires_ms, user.expires_ms) && leaver::has_role(draft.state, user.id()) {
-        leaver::need_maker(draft, "extend an administrator's access")?;
-        if draft.state.roles_of(&user).any(|role| role.permits(Permission::Manage)) {
-            draft.need_role(AdminRole::Owner, || "extending an administrator's access".to_owned())?;
-        }
+    if is_later(expires_ms, user.expires_ms) && draft.state.roles_of(&user).any(|role| role.permits(Permission::Manage))
+    {
+        draft.need_role(AdminRole::Owner, || "extending an administrator's access".to_owned())?;
     }
     if user.expires_ms != expires_ms {
         bar::forget_end_dates(draft, &user);
@@ -247,6 +246,7 @@ fn expire_user(draft: &mut Draft, id: Id) {
         let signed_out = User { generation: user.generation + 1, sign_outs: user.sign_outs + 1, ..user.clone() };
         draft.emit(Event::UserPut(User { expired: true, ..signed_out }));
         approval::end_all(draft, id, "the user expired");
+        super::twin::shut_out(draft, &user);
     }
     for end in user.membership_ends.iter().filter(|end| end.expires_ms <= now_ms && user.groups.contains(&end.number)) {
         if draft.state.stored(Table::Group, &end.group.key()).is_some() {

@@ -1,7 +1,8 @@
 //! Limits the tokens of administrators who have left.
 //!
-//! **Invariant:** such a token keeps working until it is revoked or adopted, but gives nobody an administrator's role. This is
-//! checked on the events of every command, so that no new command can forget it.
+//! **Invariant:** their API tokens are suspended until somebody adopts them, except to enable the only owner. A SCIM token belongs to
+//! its directory and goes on, but gives nobody an administrator's role. Both are checked for every command, so that no new one can
+//! forget it.
 
 use crate::command::{Disable, Disabled};
 use crate::credential::CredentialKind;
@@ -24,7 +25,13 @@ pub(crate) fn guarded(
     body: &Body,
     decide: fn(&mut Draft, &Body) -> Result<(), Rejected>,
 ) -> Result<(), Rejected> {
-    draft.departed_maker = departed_maker(draft).filter(|maker| !enables_only_owner(draft.state, body, maker));
+    if let Some(maker) = draft.state.suspending_maker(&draft.actor) {
+        let enables = matches!(body, Body::Disable(Disable { subject: Some(Disabled::User(id)), disabled: false, .. }) if *id == maker.id);
+        if !(enables && draft.state.is_only_owner(&maker)) {
+            return Err(maker.suspension());
+        }
+    }
+    draft.departed_maker = departed_maker(draft);
     // Disabling is never refused: it is the response to a stolen account.
     let must_keep_owner =
         matches!(body, Body::ChangeUser(_) | Body::RevokeToken(_) | Body::RevokeMade(_)) && has_owner(draft.state);
@@ -32,7 +39,7 @@ pub(crate) fn guarded(
     decide(draft, body)?;
     let events = &draft.changes.events[draft.begun.events..];
     if draft.departed_maker.is_some() && events.iter().any(|envelope| gives_role(draft.state, envelope)) {
-        need_maker(draft, "grant administrator roles or add brokers")?;
+        refuse_departed(draft.departed_maker.as_ref(), "grant administrator roles")?;
     }
     if is_temporary && events.iter().any(|envelope| gives_role(draft.state, envelope)) {
         let message =
@@ -42,18 +49,30 @@ pub(crate) fn guarded(
     if must_keep_owner { check_has_owner(draft.state) } else { Ok(()) }
 }
 
-/// Rejects a token whose maker has left.
-pub(crate) fn need_maker(draft: &Draft, action: &str) -> Result<(), Rejected> {
-    refuse_departed(draft.departed_maker.as_ref(), action)
+impl State {
+    /// If the actor is an API token: the administrator whose departure has suspended it.
+    pub fn suspending_maker(&self, actor: &Actor) -> Option<Maker> {
+        let token = self.by_id::<Token>(actor.id.filter(|_| actor.kind == ActorKind::Token)?)?;
+        self.departed_maker(CredentialKind::AdminToken, token.maker)
+    }
+
+    /// Returns true if nobody else could enable a disabled owner, so that any helpdesk could leave the cluster without one for good.
+    pub(crate) fn is_only_owner(&self, maker: &Maker) -> bool {
+        self.by_id::<Account>(maker.id).is_some_and(|account| account.is_owner)
+            && self.by_id::<User>(maker.id).is_some_and(|user| user.disabled)
+            && !has_owner(self)
+    }
 }
 
-impl State {
-    /// Checks an owner's action that is not a log command, and whose effect would outlast the credential.
-    pub fn need_current_owner(&self, actor: &Actor, action: &str) -> Result<(), Rejected> {
-        self.need(actor, Permission::Own)?;
-        let token = actor.id.filter(|_| actor.kind == ActorKind::Token).and_then(|id| self.by_id::<Token>(id));
-        let departed = token.and_then(|token| self.departed_maker(CredentialKind::AdminToken, token.maker));
-        refuse_departed(departed.as_ref(), action)
+impl Maker {
+    /// The answer to a token of this administrator, who has left.
+    pub(crate) fn suspension(&self) -> Rejected {
+        let Self { id, name, .. } = self;
+        let message = format!(
+            "this token is suspended, because it was created by `{name}`, who was offboarded or lost their role: \
+             an owner can adopt it with `selvedge key adopt --made-by {id}`"
+        );
+        Rejected::new(RejectedCode::Forbidden, message)
     }
 }
 
@@ -91,23 +110,9 @@ fn is_temporary_admin(draft: &Draft) -> bool {
 }
 
 fn departed_maker(draft: &Draft) -> Option<Maker> {
-    let id = draft.actor.id?;
-    match draft.actor.kind {
-        ActorKind::Token => {
-            draft.state.departed_maker(CredentialKind::AdminToken, draft.state.by_id::<Token>(id)?.maker)
-        }
-        ActorKind::Directory => {
-            let TokenMaker { maker } = decoded(draft.state.stored(Table::Directory, &id.key())?);
-            draft.state.departed_maker(CredentialKind::ScimToken, maker)
-        }
-        _ => None,
-    }
-}
-
-/// Nobody else could enable them, so any helpdesk could otherwise leave the cluster without an owner for good.
-fn enables_only_owner(state: &State, body: &Body, maker: &Maker) -> bool {
-    matches!(body, Body::Disable(Disable { subject: Some(Disabled::User(id)), disabled: false, .. }) if *id == maker.id)
-        && !has_owner(state)
+    let id = draft.actor.id.filter(|_| draft.actor.kind == ActorKind::Directory)?;
+    let TokenMaker { maker } = decoded(draft.state.stored(Table::Directory, &id.key())?);
+    draft.state.departed_maker(CredentialKind::ScimToken, maker)
 }
 
 fn gives_role(state: &State, envelope: &Envelope) -> bool {

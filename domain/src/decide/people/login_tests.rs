@@ -140,7 +140,7 @@ fn a_new_device_is_enrolled_only_as_the_directory_allows() {
     assert_eq!(replica.logged_in("id-ann", new_device(1, false)).device, Some(device), "a repeated request");
     replica.logged_in("id-ann", LogInOn::Device(device));
     for (enrol, allowed) in [(Enrolling::Never, [false, false]), (Enrolling::Code, [true, true])] {
-        replica.done(replica.owner(), put(spec::Directory { enrol: enrol as i32, ..settings() }));
+        replica.done(replica.owner(), put(spec::Directory { enrol: Some(enrol as i32), ..settings() }));
         for (key, (by_code, allowed)) in (10 + enrol as u8 * 2..).zip([false, true].into_iter().zip(allowed)) {
             if allowed {
                 replica.logged_in("id-ann", new_device(key, by_code));
@@ -264,7 +264,7 @@ fn sign_in_settings_that_cannot_work_are_rejected_and_deleting_them_keeps_the_di
         |it| it.domains = vec!["not a domain".into()],
         |it| it.login_life_s = 10,
         |it| it.attribute = 9,
-        |it| it.enrol = 9,
+        |it| it.enrol = Some(9),
     ];
     for change in wrong {
         let mut settings = settings();

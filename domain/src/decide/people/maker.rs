@@ -1,6 +1,6 @@
 //! Who created a credential, and revoking or adopting what an administrator created.
 
-use super::{access, leaver, login, portal_token};
+use super::{access, login, portal_token};
 use crate::command::Subject;
 use crate::credential::{CredentialKind, Issued};
 use crate::decide::machines::join_rule;
@@ -19,7 +19,7 @@ pub(crate) fn actor(draft: &Draft) -> Option<Maker> {
     let is_owner =
         token.as_ref().map_or_else(|| draft.need(Permission::Own).is_ok(), |token| token.role() == AdminRole::Owner);
     let name = token.map(|token| token.name).or_else(|| Some(draft.state.by_id::<User>(id)?.user_name))?;
-    Some(Maker { id, name: format!("{kind}/{name}"), is_owner: is_owner && draft.departed_maker.is_none() })
+    Some(Maker { id, name: format!("{kind}/{name}"), is_owner })
 }
 
 pub(crate) fn revoke_made(draft: &mut Draft, maker: Id) -> Result<(), Rejected> {
@@ -44,7 +44,6 @@ pub(crate) fn revoke_made(draft: &mut Draft, maker: Id) -> Result<(), Rejected> 
 
 pub(crate) fn adopt_made(draft: &mut Draft, maker: Id) -> Result<(), Rejected> {
     draft.need(Permission::Enrol)?;
-    leaver::need_maker(draft, "adopt credentials")?;
     let adopter = actor(draft);
     if draft.state.makers(adopter.clone()).skip(1).any(|own| own.id == maker) {
         let message = "a token cannot adopt itself: sign in, or use a token that somebody else created";
@@ -154,5 +153,8 @@ pub(crate) fn check_code(state: &State, key: &EnrolKey) -> Result<(), Rejected> 
 /// Returns true if whoever made a credential still has the permission that it took.
 pub(crate) fn still_may(state: &State, maker: &Maker, permission: Permission) -> bool {
     let may = |user: User| user.is_enabled() && state.roles_of(&user).any(|role| role.permits(permission));
-    state.by_id::<Token>(maker.id).is_some_and(|token| state.is_valid(&token)) || state.by_id(maker.id).is_some_and(may)
+    let works = |token: Token| {
+        state.is_valid(&token) && state.departed_maker(CredentialKind::AdminToken, token.maker).is_none()
+    };
+    state.by_id(maker.id).is_some_and(works) || state.by_id(maker.id).is_some_and(may)
 }

@@ -22,7 +22,8 @@ pub(crate) fn change(draft: &mut Draft, change: &ChangePassword) -> Result<(), R
     if change.recovered_by.is_some() && draft.state.recovery_address(&user) != change.recovered_by {
         return Err(denied("this account cannot be recovered by mail: ask an administrator to reset it"));
     }
-    draft.emit(Event::AccountPut(Account { attempts: 0, locked_until_ms: 0, ..account }));
+    // An account with a password got all its passkeys through that.
+    draft.emit(Event::AccountPut(Account { attempts: 0, locked_until_ms: 0, passkeys: Vec::new(), ..account }));
     draft.ids.push(user.id());
     let sealed = SealedField { field: Account::PASSWORD.to_owned(), value: change.password.clone() };
     secret::put_fields(draft, Table::Account, &[sealed])?;

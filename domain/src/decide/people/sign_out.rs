@@ -3,10 +3,12 @@
 //! **Invariant:** they end when the user's identity provider refuses them or is removed, but not when a login expires or
 //! the provider is unreachable. Like any device, a phone loses its login and stays enrolled.
 
+use std::collections::BTreeSet;
+
 use super::maker;
 use crate::credential::{CredentialKind, Issued};
 use crate::decide::{Draft, not_found};
-use crate::rows::{Login, User};
+use crate::rows::{Device, Login, User};
 use crate::{Event, Id, Permission, Rejected, State};
 
 pub(crate) fn everywhere(draft: &mut Draft, id: Id) -> Result<(), Rejected> {
@@ -24,6 +26,22 @@ pub(crate) fn next_generation(draft: &mut Draft, user: User) -> Result<(), Rejec
     // Also voids the grants of the first release, which have no rows.
     draft.emit(Event::UserPut(User { generation: user.generation + 1, ..user }));
     credentials.iter().try_for_each(|credential| maker::revoke(draft, credential))
+}
+
+/// After a device was revoked or disabled: revokes these kinds of its users' credentials, unless they belong to another device.
+/// Nothing says which of them its browser has. The actor's own sign-in stays.
+pub(crate) fn device_lost(draft: &mut Draft, device: &Device, kinds: &[CredentialKind]) -> Result<(), Rejected> {
+    let signed_in = draft.state.login_on(device.id()).and_then(|login| login.user);
+    let users = BTreeSet::from_iter(device.user.into_iter().chain(signed_in));
+    let state = &*draft.state;
+    let may_have = |credential: &Issued| {
+        kinds.contains(&credential.kind)
+            && Some(credential.id) != draft.actor.id
+            && state.by_id::<Login>(credential.id).is_none_or(|login| login.device.is_none())
+    };
+    let ended =
+        Vec::from_iter(users.iter().flat_map(|user| state.credentials_of(*user, draft.now_ms())).filter(may_have));
+    ended.iter().try_for_each(|credential| maker::revoke(draft, credential))
 }
 
 /// After the provider has refused one of a user's logins. It is asked separately about those with a refresh token.

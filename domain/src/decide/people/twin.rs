@@ -1,15 +1,19 @@
-//! Local users whom a directory has provisioned a second time. The directory cannot offboard the local one.
+//! Local users whom a directory has provisioned a second time.
 //!
+//! **Invariant:** shutting out the directory's user disables the local one, unless that is an owner.
 //! **Invariant:** a merge drops no group or end date, and is refused while a rule names only the local user.
 
 use std::collections::HashMap;
 
 use super::local::conflict;
 use super::{end_date, local_group, user};
+use crate::Event;
 use crate::command::{GroupChanges, SetEndDate};
+use crate::decide::policy::approval;
 use crate::decide::{Draft, not_found, register};
 use crate::end_date::is_later;
 use crate::rows::{Account, AdminRole, Delegation, Directory, Policy, Reference, User};
+use crate::state::IndexKey;
 use crate::state::{Shared, Table};
 use crate::{Id, Rejected, State};
 
@@ -52,6 +56,20 @@ pub(crate) fn merge(draft: &mut Draft, local: User, into: Id) -> Result<(), Reje
     register::pass_on_inheritance(draft, local.id(), into);
     user::remove(draft, local);
     Ok(())
+}
+
+/// After a directory's user was disabled, deactivated or deleted, or has expired: disables the local users with their name or address.
+pub(crate) fn shut_out(draft: &mut Draft, user: &User) {
+    let Some(local) = draft.state.local_directory().filter(|local| local.id != user.directory) else { return };
+    for name in std::iter::once(user.user_name.clone()).chain(user.email()) {
+        let Some(twin) = draft.state.find::<User>(IndexKey::scoped(local.id(), &name)) else { continue };
+        let is_owner = draft.state.by_id::<Account>(twin.id()).is_some_and(|account| account.is_owner);
+        if !twin.disabled && !is_owner && twin.external_id.is_empty() {
+            approval::end_all(draft, twin.id(), "the user was disabled");
+            let disabled_by = user.disabled_by;
+            draft.emit(Event::UserPut(User { disabled: true, disabled_by, generation: twin.generation + 1, ..twin }));
+        }
+    }
 }
 
 fn check(state: &State, local: &User, twin: &User) -> Result<(), Rejected> {

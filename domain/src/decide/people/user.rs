@@ -122,6 +122,9 @@ pub(crate) fn update(
         claims::user_changed(draft, &before, &user);
         draft.emit(Event::UserPut(user));
     }
+    if before.active && !fields.active {
+        super::twin::shut_out(draft, &before);
+    }
     if changes_hands {
         account::void(draft, id);
     }
@@ -135,7 +138,8 @@ pub(crate) fn delete(draft: &mut Draft, id: Id, version: Option<u64>) -> Result<
     let directory = draft.need_directory()?;
     let user = owned(draft, directory, id)?;
     check_version(version, user.version)?;
-    remove(draft, user);
+    remove(draft, user.clone());
+    super::twin::shut_out(draft, &user);
     Ok(())
 }
 

@@ -46,10 +46,10 @@ pub(crate) fn put(
         row.users = respelt;
         draft.put_unrevised(old);
     }
-    if rollback.is_some() && row.role() != AdminRole::Unspecified {
+    keep_end_dates(draft, &mut users, &row, rollback.is_some());
+    let has_leads = !draft.loosens && draft.state.is_lead(row.id());
+    if rollback.is_some() && (row.role() != AdminRole::Unspecified || has_leads) {
         keep_only_present(&mut users, &row.users);
-    } else if restored.is_none() {
-        keep_expired(&mut users, &row.users, draft.now_ms());
     }
     // Invitations decide the order and spelling of such a group's members, and a file need not agree with them.
     if !row.is_kept || memberships(&users) != memberships(&row.users) {
@@ -135,12 +135,22 @@ fn keep_only_present(users: &mut Vec<Reference>, present: &[Reference]) {
     });
 }
 
-/// A file without a date does not revive a membership that has ended.
-fn keep_expired(users: &mut [Reference], present: &[Reference], now_ms: u64) {
-    let expired = present.iter().filter(|it| has_passed(it.expires_ms, now_ms));
-    let dates = BTreeMap::from_iter(expired.filter_map(|it| Some((it.id?, it.expires_ms))));
-    for user in users.iter_mut().filter(|user| user.expires_ms == 0) {
-        user.expires_ms = user.id.and_then(|id| dates.get(&id)).map_or(0, |date| *date);
+/// An omitted date stays, and a rollback extends no membership. With `loosens`, only one that has ended still needs a new date.
+fn keep_end_dates(draft: &Draft, users: &mut [Reference], present: &Group, is_rollback: bool) {
+    let key = |user: &Reference| user.id.ok_or_else(|| user.name.to_lowercase());
+    let dated = present.users.iter().filter(|user| user.expires_ms != 0);
+    let dates = BTreeMap::from_iter(dated.map(|user| (key(user), user.expires_ms)));
+    for user in users {
+        let old_ms = if dates.is_empty() { 0 } else { dates.get(&key(user)).copied().unwrap_or_default() };
+        let is_kept = match is_rollback {
+            true => !draft.loosens && is_later(user.expires_ms, old_ms),
+            false => user.expires_ms == 0 && (!draft.loosens || has_passed(old_ms, draft.now_ms())),
+        };
+        if is_kept {
+            user.expires_ms = old_ms;
+        } else if user.expires_ms == u64::MAX {
+            user.expires_ms = 0;
+        }
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::delegation::{self, lead};
 use super::rollback::Rollback;
-use super::{portal, publish, reference, revision};
+use super::{portal, publish, reference, restrictions, revision};
 use crate::command::{Apply, CompiledPolicy, Rejected, RejectedCode, SealedField};
 use crate::decide::audit::channel;
 use crate::decide::cluster::secret;
@@ -61,6 +61,8 @@ pub(crate) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
     // Objects are created before those that refer to them, and deleted after them.
     let rollback = change.restores.map(|number| Rollback::to(draft.state, number)).transpose()?;
     draft.picks_living = change.picks_living && rollback.is_none();
+    draft.loosens = change.loosens;
+    let original = State::clone(draft.state);
     let before = draft.state.position();
     let policies_before = draft.state.snapshot_of(Table::Policy);
     let then = rollback.as_ref().map(|rollback| &rollback.then);
@@ -79,12 +81,14 @@ pub(crate) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
         puts.iter().for_each(|(object, _)| publish::hand_back(draft, object));
     }
     for (object, one) in puts.into_iter().filter(|(object, _)| !object.is_published()) {
-        let object = &super::former_names::updated(draft.state, then, object);
+        let object = Object::clone(&super::former_names::updated(draft.state, then, object));
+        let object = &restrictions::keep(draft, &original, object, rollback.is_some());
         check_secrets_stay(draft, object, &one.secrets)?;
         put(draft, object, one.compiled.as_ref(), rollback.as_ref())?;
         secret::put_fields(draft, table_of(object.key().kind), &one.secrets)?;
     }
     super::disabling::all(draft, change, then)?;
+    restrictions::keep_removed(draft, &original)?;
     if draft.state.position() != before {
         if seen.iter().any(|key| key.kind == Kind::Segment) {
             publish::displace(draft)?;
@@ -439,10 +443,11 @@ fn segment_row(draft: &Draft, segment: &spec::Segment) -> Result<rows::Segment, 
         networks,
         ports,
         inclusive: segment.inclusive,
+        shares_address: segment.shares_address,
         connector_groups,
         groups,
-        idle_ms: u64::from(segment.idle_timeout_s) * 1_000,
-        absolute_ms: u64::from(segment.absolute_timeout_s) * 1_000,
+        idle_ms: u64::from(segment.idle_timeout_s()) * 1_000,
+        absolute_ms: u64::from(segment.absolute_timeout_s()) * 1_000,
         health_checks: health_checks as i32,
         check: segment.check.clone(),
         balance: segment.balance,

@@ -6,7 +6,6 @@
 use super::rename::{own_group, own_segment};
 use super::revision;
 use crate::command::Apply;
-use crate::decide::people::leaver;
 use crate::decide::people::local::conflict;
 use crate::decide::{Draft, invalid};
 use crate::rows::{AdminRole, DISABLED, Group, HolderKind, Segment};
@@ -87,9 +86,6 @@ fn set(draft: &mut Draft, key: &Key, disabled: bool) -> Result<(), Rejected> {
             let group = group.map_or_else(|| own_group(draft.state, name), Ok)?;
             if disabled && group.role() != AdminRole::Unspecified {
                 return Err(conflict(format!("the group `{name}` has an administrator's role: remove the role first")));
-            }
-            if group.disabled && !disabled && draft.state.is_lead_group(&group) {
-                leaver::need_maker(draft, "enable a group of team leads")?;
             }
             group.id()
         }

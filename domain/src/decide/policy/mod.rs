@@ -8,6 +8,7 @@ pub(super) mod disabling;
 pub(super) mod former_names;
 #[cfg(test)]
 mod lifecycle_tests;
+pub(super) mod location;
 pub(super) mod managed;
 #[cfg(test)]
 mod namesake_tests;
@@ -15,6 +16,7 @@ pub(super) mod portal;
 pub(super) mod publish;
 pub(crate) mod reference;
 pub(super) mod rename;
+mod restrictions;
 pub(crate) mod revision;
 pub(super) mod rollback;
 mod routing;

@@ -3,6 +3,7 @@
 //! **Invariant:** every ID in a reference has a row here, so giving up a name changes no object, and makes no revision.
 
 pub(crate) mod binding;
+pub(crate) mod former_members;
 pub(crate) mod restore;
 pub(crate) mod settle;
 #[cfg(test)]

@@ -25,6 +25,7 @@ pub(crate) fn settle(draft: &mut Draft, settle: &SettleNames) -> Result<(), Reje
             format!("at most {SETTLED_PAIRS_MAX} names can be settled at once"),
         ));
     }
+    super::former_members::release(draft, &settle.released);
     let has_moved = same(draft, &settle.same)?;
     let has_released = different(draft, &settle.different)?;
     let has_bound = free(draft, &settle.free)?;

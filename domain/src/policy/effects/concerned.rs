@@ -136,13 +136,12 @@ impl Concerned {
     /// Adds an audience to the applications that a policy is about.
     fn add_policy(&mut self, side: &IndexedState<'_>, policy: Id, audience: &Audience) {
         let Some(loaded) = side.policies.by_id(policy) else { return };
-        // Taking a network away also covers the names that resolve into it, and a team's name covers its aliases.
+        // Taking a network away also covers the names that resolve into it, and a name covers its addresses.
         let has_network = |ids: &Vec<Id>| {
             let networks = side.state.sharing::<Segment>(&Segment::with_networks());
             networks.iter().flat_map(|it| it.groups.iter().chain(&it.id)).any(|id| ids.contains(id))
         };
-        let covers_more =
-            |ids: &Vec<Id>| has_network(ids) || (loaded.row.scope.is_none() && side.segments.has_delegated_name(ids));
+        let covers_more = |ids: &Vec<Id>| has_network(ids) || ids.iter().any(|id| side.segments.is_located(*id));
         self.add(side.policies.limited_to(policy).filter(|ids| !(loaded.forbids() && covers_more(ids))), audience);
     }
 
@@ -161,14 +160,15 @@ impl Concerned {
                 groups,
                 connector_groups,
                 confined_to,
-                [it.inclusive, it.internet, it.exit, it.disabled],
+                [it.inclusive, it.internet, it.exit, it.disabled, it.shares_address],
                 it.credential,
             )
         };
         for id in differing(sides, meaning) {
             self.add(Some([id]), &Audience::everybody());
             // A policy may take its servers away, and with them the names that resolve there.
-            let covers_more = |it: &Segment| !it.networks.is_empty() || !it.confined_to.is_empty();
+            let covers_more =
+                |row: &Segment| !row.networks.is_empty() || sides.iter().any(|side| side.segments.is_located(row.id()));
             for row in versions::<Segment>(sides, id).into_iter().filter(covers_more) {
                 let naming =
                     sides.iter().flat_map(|it| it.state.policies_naming(row.groups.iter().copied().chain([id])));

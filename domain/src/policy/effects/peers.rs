@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use super::concerned::{Audience, open_applications, principal_of};
 use super::{BATCH, IndexedState};
-use crate::policy::delegated::Restricted;
 use crate::policy::entitlement::segments_of;
 use crate::policy::evaluate::resource_scopes;
 use crate::policy::index::Loaded;
 use crate::policy::reach::members;
+use crate::policy::same_server::{Way, possible_aliases};
 use crate::policy::{Context, Principal, claims};
 use crate::register::Inherited;
 use crate::rows::{Directory, User, Workload};
@@ -51,8 +51,11 @@ impl<'a> Question<'a> {
         for (at, side) in sides.into_iter().enumerate() {
             let [matched, covering] = segments_of(&side.segments, &endpoint);
             let mut wider = [covering, side.segments.covering_any_address(&endpoint, &matched)].concat();
-            let restricted = Restricted::around(&side.segments, &side.policies, &endpoint, &matched);
-            wider.extend(restricted.denied.into_iter().map(|(sibling, _)| sibling));
+            let is_inexact = Way::of(&endpoint.host, &matched) != Way::Exact;
+            if is_inexact && let Some(first) = matched.first() {
+                let aliases = possible_aliases(&side.segments, &side.policies, &endpoint, first);
+                wider.extend(aliases.iter().filter_map(|host| side.segments.server_at(host, &endpoint)));
+            }
             let about = |segments| resource_scopes(segments).into_iter().flat_map(move |scope| side.about(&scope));
             let relevant = about(&matched).chain(about(&wider).filter(|it| it.forbids()));
             policies.extend(relevant.map(|loaded| ((at, loaded.row.id()), loaded)));
@@ -128,7 +131,8 @@ impl<'a> Question<'a> {
                 found.extend(state.rows::<Workload>().map(|it| Principal::Workload(it.id())));
                 found.extend(open_applications(state).map(|it| Principal::Anonymous(it.id())));
             } else {
-                found.extend(groups.iter().flat_map(|group| members(state, *group)).map(Principal::User));
+                let all = |group: &Id| members(state, *group).chain(state.former_members(*group));
+                found.extend(groups.iter().flat_map(all).map(Principal::User));
             }
         }
         for state in self.sides.map(|it| it.state).into_iter().filter(|_| self.restricts && !audience.is_everybody) {

@@ -129,7 +129,7 @@ impl Cluster {
 
     /// Gives objects these names, in one transaction. A policy without names is deleted.
     pub fn apply(&mut self, objects: &[(usize, &[String])], restores: Option<u64>) -> Result<Vec<Id>, Rejected> {
-        let mut change = Apply { restores, ..Apply::default() };
+        let mut change = Apply { restores, loosens: true, ..Apply::default() };
         for &(at, names) in objects {
             if !names.is_empty() || !matches!(self.place, Place::Allow | Place::Deny | Place::Exception) {
                 change.puts.extend(compiled(self.text(at, names)));

@@ -254,7 +254,7 @@ fn plain_identity_headers_come_only_from_the_portal_under_every_name_of_a_server
         "kind: WebApplication\nname: twin\nhostname: twin.portal.test\nportal_group: partners\nsegment: app\n{headers}"
     );
     let applied = front.shop.deployment.apply(&twin);
-    assert!(format!("{applied:?}").contains("anybody who reaches `app` with a client"), "{applied:?}");
+    assert!(applied.status.success(), "{applied:?}");
     let mut ann = front.ann();
     let mut forged = || {
         let request = ann.request(Method::GET, &front.url(APP, "/"));

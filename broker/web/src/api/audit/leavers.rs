@@ -41,7 +41,7 @@ pub(crate) async fn add(ask: &Ask, state: &State, name: &str, review: &mut Revie
             .into_iter()
             .filter(|it| it.user.is_none() || it.kind == selvedge_domain::credential::CredentialKind::Phone)
             .count();
-        review.caveats.extend((created > 0).then(|| format!("Leaves out the use of credentials that they created, which still work ({created}): see `selvedge key list --made-by {id}`.")));
+        review.caveats.extend((created > 0).then(|| format!("Leaves out the use of credentials that they created, which are not revoked ({created}): see `selvedge key list --made-by {id}`.")));
         let id = format!("user/{id}");
         let Recorded { uses, changes } = recorded(ask, id.clone(), review).await?;
         let roles = user.as_ref().map_or_else(Vec::new, |user| crate::api::people::roles(state, user));

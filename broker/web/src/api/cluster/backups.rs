@@ -51,7 +51,7 @@ pub(crate) async fn set_key(
         .ok_or_else(|| Problem::invalid("`public_key` must be an X25519 key of 64 hexadecimal digits"))?;
     let backups = enabled(&context)?;
     let state = context.newest().await?;
-    state.need_current_owner(&caller.actor, "set the recovery key")?;
+    state.need(&caller.actor, selvedge_domain::Permission::Own)?;
     // The caller may have been revoked in the lost history, and the key would survive the recovery.
     if state.rolled_back_ms().is_some() {
         return Err(Problem::conflict(Error::RolledBack.to_string()));

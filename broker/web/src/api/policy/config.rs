@@ -290,6 +290,8 @@ async fn remarks(
             warnings: [
                 overridden,
                 future_starts,
+                after.kept_restrictions(&applied),
+                super::members::former(&before, &after),
                 super::members::warnings(&before, &after, &applied),
                 selvedge_broker_jobs::health::delegation::warnings(&before, &after, &objects),
                 surprises(&before, &decider.indexes(&before), &after, &objects, has_countries),
@@ -321,7 +323,11 @@ pub(crate) async fn prepare(
         } else {
             request.objects.iter_mut().filter_map(Object::delegated_to_mut).for_each(String::clear);
         }
+        let is_confirmed = request.confirm_deletes || request.dry_run || is_rollback || scope.is_some();
         let apply = build(&state, &sealer, scope.as_ref(), request)?;
+        if !is_confirmed && !apply.loosens {
+            super::lifecycle::check_no_wider(&state, &apply)?;
+        }
         let wrong: Vec<String> = apply.puts.iter().filter(|_| !is_rollback).filter_map(mistakes::of).collect();
         if wrong.is_empty() { Ok((apply, skipped)) } else { Err(Problem::invalid(wrong.join("\n"))) }
     });
@@ -342,7 +348,14 @@ fn build(
     let mut deletes = request.deletes;
     let (expect_revision, reason) = (request.expect_revision, request.reason);
     let managed_by = request.managed_by.map(super::managed::without_credentials);
-    let mut apply = Apply { expect_revision, reason, managed_by, edits: request.edits, ..Apply::default() };
+    let mut apply = Apply {
+        expect_revision,
+        reason,
+        managed_by,
+        edits: request.edits,
+        loosens: request.loosen,
+        ..Apply::default()
+    };
     if request.prune {
         let there = prune::for_scope(state, scope, prune::keys(&all(state)));
         let given = prune::kept(&there, &request.objects);
@@ -467,6 +480,7 @@ mod tests {
             dry_run: false,
             prune,
             confirm_deletes: true,
+            loosen: false,
             ..ApplyRequest::default()
         }
     }

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use axum::http::StatusCode;
 use selvedge_api::config::{ApplyRequest, ObjectChange};
 use selvedge_broker_context::Problem;
+use selvedge_domain::command::Apply;
 use selvedge_domain::dependents::Deletion;
 use selvedge_domain::rows::{AdminRole, Group, Revision, Transition};
 use selvedge_domain::spec::{self, Key, Kind, Object};
@@ -37,14 +38,36 @@ pub(crate) fn add_dependents(state: &State, request: &mut ApplyRequest) -> Resul
     if let Some(why) = deletion.refusal() {
         return Err(Problem::new(StatusCode::CONFLICT, "in_use", "the object is in use", why));
     }
-    if let Some(wider) = deletion.wider.first().filter(|_| !request.confirm_deletes) {
-        let why = format!("without `{}`, everybody with access to `{wider}` could reach its hosts", key.name);
-        let title = "the deletion must be confirmed with `confirm_deletes`";
-        return Err(Problem::new(StatusCode::CONFLICT, "unconfirmed", title, why));
-    }
     request.objects = deletion.changed;
     request.deletes = deletion.deletes;
     request.expect_revision.get_or_insert(policy::revision(state));
+    Ok(())
+}
+
+/// Refuses to delete an application whose hosts a wider one would take over.
+pub(crate) fn check_no_wider(state: &State, apply: &Apply) -> Result<(), Problem> {
+    let deleted = apply.deletes.iter().filter(|delete| delete.kind() == Kind::Segment);
+    let deleted = BTreeSet::from_iter(deleted.map(|delete| delete.name.to_lowercase()));
+    if deleted.is_empty() {
+        return Ok(());
+    }
+    let segment = |object: Object| if let Object::Segment(segment) = object { Some(segment) } else { None };
+    let stored = of_kind(state, Some(Kind::Segment)).into_iter().filter_map(segment);
+    let (gone, mut others): (Vec<_>, Vec<_>) = stored.partition(|own| deleted.contains(&own.name.to_lowercase()));
+    let written = Vec::from_iter(apply.puts.iter().filter_map(|put| segment(put.object.clone()?)));
+    // Hosts that the same change gives to another application do not fall to a wider one.
+    let moved = BTreeSet::from_iter(written.iter().flat_map(|own| own.hosts.iter().chain(&own.networks)));
+    others.retain(|other| !other.networks.is_empty() || other.hosts.iter().any(|host| host.starts_with('*')));
+    for mut own in gone {
+        own.hosts.retain(|host| !moved.contains(host));
+        own.networks.retain(|network| !moved.contains(network));
+        if let Some(wider) = others.iter().find(|other| Deletion::takes_over(other, &own)) {
+            let why =
+                format!("without `{}`, everybody with access to `{}` could reach its hosts", own.name, wider.name);
+            let title = "the deletion must be confirmed with `confirm_deletes`";
+            return Err(Problem::new(StatusCode::CONFLICT, "unconfirmed", title, why));
+        }
+    }
     Ok(())
 }
 

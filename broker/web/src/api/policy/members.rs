@@ -21,6 +21,12 @@ pub(crate) fn warnings(before: &State, after: &State, applied: &Apply) -> Vec<St
     warnings
 }
 
+/// Who stays denied although the change takes them out of a group.
+pub(crate) fn former(before: &State, after: &State) -> Vec<String> {
+    let known = before.former_member_notes();
+    after.former_member_notes().into_iter().filter(|note| !known.contains(note)).collect()
+}
+
 /// The groups whose members are unknown at a revision, because it precedes their migration.
 fn left_alone(state: &State, revision: u64) -> Option<String> {
     if state.revision_has_all_lists(revision) {

@@ -48,7 +48,7 @@ pub(crate) fn surprises(
     selvedge_domain::end_date::warnings(before, after)
         .into_iter()
         .chain(super::lifecycle::warnings(before, after, applied))
-        .chain(gaps(before, indexes, after, applied))
+        .chain(closures(before, indexes, after))
         .chain(leaks(before, after))
         .chain(super::exits::warnings(after, &segments))
         .chain(taken)
@@ -93,15 +93,15 @@ fn skipped(state: &State, object: &Object) -> Option<String> {
         .then(|| format!("application `{name}` was skipped: join rule `{rule}` publishes it"))
 }
 
-/// Ways around denies that the change opens, and those around the policies that it names.
-fn gaps(before: &State, indexes: &Indexes, after: &State, applied: &[&Object]) -> Vec<String> {
-    let find = |state: &State| policy::gaps(state, &indexes.segments.rebuild(state), &indexes.policies.rebuild(state));
-    let mut gaps = find(after);
-    if !gaps.is_empty() {
-        let (known, named): (_, Vec<String>) = (find(before), of(applied, Kind::Policy).collect());
-        gaps.retain(|gap| !known.contains(gap) || named.contains(&gap.policy));
-    }
-    gaps.into_iter().map(|gap| format!("{}: {}", gap.message, gap.advice)).collect()
+/// What else the change closes, because it is the same server.
+fn closures(before: &State, indexes: &Indexes, after: &State) -> Vec<String> {
+    let find =
+        |state: &State| policy::closures(state, &indexes.segments.rebuild(state), &indexes.policies.rebuild(state));
+    let known = std::cell::LazyCell::new(|| find(before));
+    let new = find(after).into_iter().filter(|closure| !known.contains(closure));
+    let hint =
+        |text: String| format!("{text}; if it shares its address, as behind an ingress, set `shares_address: true`");
+    new.filter_map(|closure| closure.closes_text().map(hint)).collect()
 }
 
 fn of(applied: &[&Object], kind: Kind) -> impl Iterator<Item = String> {
@@ -225,7 +225,7 @@ fn unlimited(object: &Object) -> Option<String> {
 /// A policy whose action does not fit one of its segments.
 fn wrong_action(state: &State, object: &Object) -> Option<String> {
     let Object::Policy(policy) = object else { return None };
-    let rule = policy.allow.as_ref().or(policy.deny.as_ref().filter(|rule| rule.action() != Action::Unspecified))?;
+    let rule = policy.allow.as_ref().or(policy.deny.as_ref().filter(|rule| rule.action() == Action::Egress))?;
     let is_egress = rule.action() == Action::Egress;
     let mut segments = rule.segments.iter().filter_map(|name| state.find::<Segment>(IndexKey::name(name)));
     let segment = segments.find(|segment| segment.internet != is_egress)?;

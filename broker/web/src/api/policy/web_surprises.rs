@@ -18,7 +18,6 @@ pub(crate) fn surprises(before: &State, state: &State, applied: &[&Object]) -> V
             shortened(before, state, one),
             wide_open(one),
             unknown_directory(state, one),
-            forgeable(state, one),
             closed(state, one),
             passes_deny(state, one),
         ]
@@ -59,17 +58,6 @@ fn unknown_directory(state: &State, application: &WebApplication) -> Option<Stri
         "web application `{}`: directory `{unknown}` does not exist, so its users get no identity headers",
         application.name
     ))
-}
-
-fn forgeable(state: &State, application: &WebApplication) -> Option<String> {
-    application.identity_headers.as_ref()?;
-    let WebApplication { name, segment, .. } = application;
-    (!has_policy(state, segment, keeps_clients_out)).then(|| {
-        format!(
-            "web application `{name}` trusts unsigned headers, which anybody who reaches `{segment}` with a client \
-             can forge: add `deny: {{segments: [{segment}], unless: {{client_type: [browser]}}}}`"
-        )
-    })
 }
 
 fn closed(state: &State, application: &WebApplication) -> Option<String> {

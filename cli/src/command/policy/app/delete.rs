@@ -48,6 +48,8 @@ pub(crate) async fn run(args: Delete, global: &Global) -> anyhow::Result<ExitCod
         });
         deletion = Deletion { deletes: deletion.deletes, ..Deletion::default() };
     }
-    let deleted = args.change.apply(&client, lifecycle::request(deletion, existing.revision)?).await;
+    let mut request = lifecycle::request(deletion, existing.revision)?;
+    request.confirm_deletes = args.force;
+    let deleted = args.change.apply(&client, request).await;
     if args.with_dependents { deleted } else { deleted.map_err(lifecycle::with_hint) }
 }

@@ -50,6 +50,16 @@ fn a_new_password_ends_sign_ins_and_earlier_links() {
 }
 
 #[test]
+fn a_new_password_removes_the_passkeys_that_the_old_one_added() {
+    let mut replica = Replica::new();
+    let ann = with_password(&mut replica, "ann");
+    let thief = log_in(&mut replica, ann);
+    replica.done(thief, add_passkey(1));
+    replica.done(Actor::BROKER, new_password(ann, None));
+    assert!(replica.state.by_id::<Account>(ann.id).unwrap().passkeys.is_empty());
+}
+
+#[test]
 fn recovery_needs_the_setting_the_mailed_address_and_an_account_without_a_role() {
     let mut replica = Replica::new();
     let ann = with_password(&mut replica, "ann");

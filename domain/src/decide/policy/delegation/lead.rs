@@ -32,8 +32,17 @@ impl Transaction {
         draft.scope = Some(scope.clone());
         let own = Self { scope, before: State::clone(draft.state) };
         // Without `..`, so that no new field is open to leads by accident.
-        let Apply { puts, deletes, edits, restores, expect_revision: _, reason: _, managed_by: _, picks_living: _ } =
-            change;
+        let Apply {
+            puts,
+            deletes,
+            edits,
+            restores,
+            expect_revision: _,
+            reason: _,
+            managed_by: _,
+            picks_living: _,
+            loosens: _,
+        } = change;
         if restores.is_some() || puts.iter().any(|put| !put.secrets.is_empty()) {
             return Err(refused("only administrators can roll back the configuration or store secrets"));
         }
@@ -93,7 +102,7 @@ impl Transaction {
                         Some("leads cannot change `offline_for`, or the hosts, ports and connectors that it covers")
                     } else {
                         changes_reserved_field(old, new)
-                            .then_some("leads cannot change `groups`, `owners` or `regions`")
+                            .then_some("leads cannot change `groups`, `owners`, `regions` or `shares_address`")
                     }
                 }
                 None => used_by_others
@@ -224,14 +233,16 @@ fn is_in(state: &State, place: &PolicyReference, group: Id) -> bool {
 
 /// Other groups bring others' policies with them, and owners can lift a deny by approving access.
 fn changes_reserved_field(old: Option<&Segment>, new: &Segment) -> bool {
-    let Some(old) = old else { return new.groups.len() > 1 || !new.owners.is_empty() || !new.regions.is_empty() };
+    let Some(old) = old else {
+        return new.shares_address || new.groups.len() > 1 || !new.owners.is_empty() || !new.regions.is_empty();
+    };
     let keeps_owners = old.owners.len() == new.owners.len()
         && old
             .owners
             .iter()
             .zip(&new.owners)
             .all(|(old, new)| old.id == new.id && (old.id.is_some() || old.name == new.name));
-    !keeps_owners || (&old.groups, &old.regions) != (&new.groups, &new.regions)
+    !keeps_owners || (&old.groups, &old.regions, old.shares_address) != (&new.groups, &new.regions, new.shares_address)
 }
 
 /// A check makes connectors send a request that no policy has allowed.

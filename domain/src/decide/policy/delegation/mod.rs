@@ -35,7 +35,12 @@ pub(crate) fn put(draft: &mut Draft, new: &spec::Delegation, restored: Option<&[
     if lists.iter().any(|list| list.len() > DELEGATION_ENTRIES_MAX) {
         return Err(wrong(format!("each list can have at most {DELEGATION_ENTRIES_MAX} entries")));
     }
-    let leads = leads(draft, new, restored)?;
+    let mut leads = leads(draft, new, restored)?;
+    if restored.is_some() && !draft.loosens {
+        // A rollback reappoints nobody.
+        let present = draft.state.find::<Delegation>(IndexKey::name(&new.name)).unwrap_or_default().leads;
+        leads.retain(|lead| present.iter().any(|own| own.id == lead.id && (own.id.is_some() || own.name == lead.name)));
+    }
     let state = &*draft.state;
     let id_of = |table: Table, what: &str, name: &str| {
         state.find_id(table, &IndexKey::name(name)).ok_or_else(|| not_found(what, name))

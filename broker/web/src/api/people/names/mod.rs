@@ -76,7 +76,11 @@ pub(crate) async fn settle(
     }
     let mut changed = None;
     if !request.dry_run && plan.total() > 0 {
-        let action = if request.settlement == Settlement::Same { "name.same" } else { "name.different" };
+        let action = match request.settlement {
+            Settlement::Same => "name.same",
+            Settlement::Different => "name.different",
+            Settlement::Released => "name.release",
+        };
         let target = request.name.clone().unwrap_or_else(|| format!("{} pairs by externalId", plan.total()));
         changed =
             Some(context.change(&caller, &wanted, action, &target, Body::SettleNames(plan.command.clone())).await?);

@@ -24,6 +24,7 @@ pub(super) struct Plan {
 impl Plan {
     pub fn new(state: &State, request: &SettleRequest) -> Result<Self, Problem> {
         match (&request.name, request.by_external_id) {
+            (Some(name), false) if request.settlement == Settlement::Released => Self::release(state, name, request),
             (Some(name), false) if request.directory.is_none() => {
                 Self::for_name(state, &spelling::composed(name), request)
             }
@@ -46,6 +47,21 @@ impl Plan {
                 "give either `name`, or `by_external_id` with `same`; only that takes a `directory`",
             )),
         }
+    }
+
+    fn release(state: &State, group: &str, request: &SettleRequest) -> Result<Self, Problem> {
+        let chosen =
+            request.earlier.as_ref().map(|user| state.holders_ever(HolderKind::User, &spelling::composed(user)));
+        let groups = state.holders_ever(HolderKind::Group, &spelling::composed(group)).into_iter();
+        let pairs = groups.flat_map(|earlier| {
+            state.former_members(earlier).into_iter().map(move |later| HolderPair { earlier, later })
+        });
+        let released =
+            Vec::from_iter(pairs.filter(|pair| chosen.as_ref().is_none_or(|users| users.contains(&pair.later))));
+        if released.is_empty() {
+            return Err(Problem::not_found(format!("the group `{}` has no such former member", clipped(group))));
+        }
+        Ok(Self { command: SettleNames { released, ..SettleNames::default() }, name: None })
     }
 
     fn for_name(state: &State, text: &str, request: &SettleRequest) -> Result<Self, Problem> {
@@ -74,6 +90,7 @@ impl Plan {
                 }
                 command.different.extend(earlier.into_iter().map(|earlier| HolderPair { earlier, later }));
             }
+            (_, Settlement::Released) => unreachable!("`new` has handled it"),
             (None, _) if former.len() < state.holders_ever(kind, text).len() => {
                 return Err(Problem::conflict(format!("several directories have `{name}`: write `directory/{name}`")));
             }
@@ -91,7 +108,7 @@ impl Plan {
     }
 
     pub fn total(&self) -> usize {
-        self.command.same.len() + self.command.different.len() + self.command.free.len()
+        self.command.same.len() + self.command.different.len() + self.command.free.len() + self.command.released.len()
     }
 
     pub fn digest(&self) -> String {
@@ -110,6 +127,11 @@ impl Plan {
             .chain(self.command.free.iter().map(|free| (free.holder, None)))
             .take(ROWS_MAX)
             .filter_map(describe)
+            .chain(self.command.released.iter().take(ROWS_MAX).filter_map(|pair| {
+                let earlier = before.holder_view(pair.earlier)?.exact_name;
+                let later = Some(before.exact_name(HolderKind::User, pair.later));
+                Some(SettledPair { kind: HolderKind::User.noun().to_owned(), earlier, later })
+            }))
             .collect()
     }
 

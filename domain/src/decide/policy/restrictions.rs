@@ -1,0 +1,108 @@
+//! Keeps a transaction from loosening what it does not name.
+//!
+//! **Invariant:** unless it says `loosens`, no omitted field, deletion or rollback removes an end date, a required approval, a
+//! shorter lifetime or a denied member.
+
+use std::collections::BTreeSet;
+
+use crate::command::{Apply, Rejected};
+use crate::decide::Draft;
+use crate::decide::cluster::organisation;
+use crate::decide::register::former_members;
+use crate::policy::members;
+use crate::rows::{Directory, Group, JoinRule, Organisation, Policy, PortalGroup, Segment, WebApplication};
+use crate::spec::{self, Key, Kind, Object};
+use crate::state::{IndexKey, Table};
+use crate::{State, end_date, words};
+
+/// Completes an object with the restrictions that stay. `before` is the state before the transaction.
+pub(super) fn keep(draft: &Draft, before: &State, mut object: Object, is_rollback: bool) -> Object {
+    // An organisation is renamed by deleting it.
+    let state = if matches!(object, Object::Organisation(_)) { before } else { &*draft.state };
+    if !draft.loosens
+        && let Some(stored) = state.restrictions_of(&object.key())
+    {
+        object.keep_restrictions(&stored, is_rollback);
+    }
+    object.drop_loosening_words();
+    object
+}
+
+/// After all changes: keeps the restrictions of what the transaction has deleted or left out.
+pub(super) fn keep_removed(draft: &mut Draft, before: &State) -> Result<(), Rejected> {
+    if draft.loosens {
+        return Ok(());
+    }
+    if let Some(old) = before.rows::<Organisation>().next().filter(|_| draft.state.count(Table::Organisation) == 0) {
+        let mut bare = Object::Organisation(spec::Organisation { name: old.spec.name.clone(), ..Default::default() });
+        let kept = bare.keep_restrictions(&Object::Organisation(old.spec), false);
+        if let (Object::Organisation(bare), [_, ..]) = (bare, &kept[..]) {
+            organisation::put(draft, &bare)?;
+        }
+    }
+    // A form or command names the member whom it removes.
+    if !draft.picks_living {
+        for list in draft.state.snapshot_of(Table::Group).rows_not_in::<Group>(&before.snapshot_of(Table::Group)) {
+            if before.group_head(list.id()).is_some() && draft.state.denying(list.id()).is_some() {
+                let listed = BTreeSet::from_iter(list.users.iter().filter_map(|user| user.id));
+                let left = Vec::from_iter(members(before, list.id()).filter(|user| !listed.contains(user)));
+                former_members::hold(draft, list.id(), left);
+            }
+        }
+    }
+    Ok(())
+}
+
+impl State {
+    /// A warning for each object that has kept a restriction, given the state after a transaction.
+    pub fn kept_restrictions(&self, change: &Apply) -> Vec<String> {
+        let deletes_organisation = change.deletes.iter().any(|delete| delete.kind() == Kind::Organisation);
+        let remains = self.rows::<Organisation>().next().filter(|_| deletes_organisation);
+        let bare =
+            remains.map(|row| Object::Organisation(spec::Organisation { name: row.spec.name, ..Default::default() }));
+        let warning = |mut object: Object| {
+            let Key { kind, name } = object.key();
+            let kept = object.keep_restrictions(&self.restrictions_of(&object.key())?, change.restores.is_some());
+            let fields = Vec::from_iter(kept.iter().map(|field| format!("`{field}`")));
+            (!kept.is_empty()).then(|| {
+                format!(
+                    "{kind:?} `{name}` keeps its stricter {}: write the looser value, or add `--loosen`",
+                    words::some_of(&fields)
+                )
+            })
+        };
+        change.puts.iter().filter_map(|put| put.object.clone()).chain(bare).filter_map(warning).collect()
+    }
+
+    /// A stored object, with at least its fields that restrict.
+    fn restrictions_of(&self, key: &Key) -> Option<Object> {
+        let name = IndexKey::name(&key.name);
+        Some(match key.kind {
+            Kind::Organisation => Object::Organisation(self.rows::<Organisation>().next()?.spec),
+            Kind::Directory => Object::Directory(self.find::<Directory>(name)?.login?),
+            Kind::PortalGroup => Object::PortalGroup(self.find::<PortalGroup>(name)?.spec),
+            Kind::WebApplication => Object::WebApplication(Box::new(self.find::<WebApplication>(name)?.spec)),
+            Kind::JoinRule => Object::JoinRule(Box::new(self.find::<JoinRule>(name)?.spec)),
+            Kind::Segment => {
+                let row = self.find::<Segment>(name).filter(|row| (row.idle_ms, row.absolute_ms) != (0, 0))?;
+                Object::Segment(row.spec(self))
+            }
+            Kind::Policy => {
+                let expires = end_date::text(self.find::<Policy>(name)?.expires_ms);
+                Object::Policy(spec::Policy { expires, ..spec::Policy::default() })
+            }
+            Kind::Region
+            | Kind::Zone
+            | Kind::ConnectorGroup
+            | Kind::SegmentGroup
+            | Kind::Receiver
+            | Kind::Posture
+            | Kind::Group
+            | Kind::Site
+            | Kind::Workload
+            | Kind::Software
+            | Kind::Channel
+            | Kind::Delegation => return None,
+        })
+    }
+}
