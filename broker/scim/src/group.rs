@@ -1,5 +1,7 @@
 //! Creates, reads, replaces, patches and deletes a group. A group may contain every user, so the work runs on blocking
 //! threads.
+//!
+//! **Invariant:** a request with a nested group never succeeds, because that group's members would escape a deny unnoticed.
 
 use std::sync::Arc;
 
@@ -25,6 +27,9 @@ use crate::ScimContext;
 pub(super) async fn create(State(context): State<Arc<ScimContext>>, asked: Asked, whole: Shaped<Whole>) -> Answer {
     let group = blocking(move || group_fields(body(&whole.0)?)).await?;
     let state = context.cluster.state();
+    if let Some(nested) = nested_group(&state, group.nested.as_deref(), &group.members) {
+        return Err(nesting_error(&nested, "The group was not created"));
+    }
     let name = spelling::awaited(&state, "Group", &group.display_name);
     if spelling::forms(&name).any(|form| form != name && named(&state, asked.directory, &form).is_some()) {
         return Err(Problem::conflict(format!("group `{name}` already exists")).into());
@@ -61,6 +66,7 @@ pub(super) async fn replace(
             external_id: Some(new.external_id.clone()),
             members: Some(new.members.iter().copied().collect()),
             unknown: new.unknown,
+            nested: new.nested.clone(),
             ..Default::default()
         })
     })
@@ -99,13 +105,14 @@ async fn change(
         let group = own(asked, &state, id)?;
         let insisted = asked.precondition(group.version, &group_tag(&group))?;
         let (change, directory) = (change.clone(), asked.directory);
-        let (body, unknown) = blocking(move || {
+        let (body, unknown, nested) = blocking(move || {
             let wish = change(&state, &group)?;
             let is_other = |name: &str| named(&state, directory, name).is_some_and(|other| other.id() != group.id());
             let members: Option<Vec<Id>> = wish.members.map(|members| members.into_iter().collect());
             let add: Vec<Id> = wish.add.into_iter().collect();
             let unknown =
                 wish.unknown + unknown(&state, members.as_deref().unwrap_or_default()) + unknown(&state, &add);
+            let nested = nested_group(&state, wish.nested.as_deref(), members.iter().flatten().chain(&add));
             let change = ChangeGroup {
                 id: group.id(),
                 version: insisted.or(wish.depends.then_some(group.version)),
@@ -115,12 +122,17 @@ async fn change(
                 add,
                 remove: wish.remove.into_iter().collect(),
             };
-            Ok((Body::ChangeGroup(change), unknown))
+            Ok((Body::ChangeGroup(change), unknown, nested))
         })
         .await?;
         let wanted = asked.wanted.of_attempt(action, attempt);
         match context.change(&asked.caller, &wanted, action, &format!("group/{id}"), body).await {
             Ok(changed) => {
+                // Only after the write, because the rest of the request may take access away.
+                if let Some(nested) = nested {
+                    let error = nesting_error(&nested, "The rest of the request was applied");
+                    return Ok(marked(error.into_response(), &changed));
+                }
                 let state = changed.state(context)?;
                 let group = own(asked, &state, id)?;
                 context.ignored.members(&asked.caller.name, group.id(), unknown);
@@ -167,6 +179,18 @@ fn named(state: &Applied, directory: Id, name: &str) -> Option<Group> {
 /// Counts the IDs that do not belong to a user.
 fn unknown(state: &Applied, ids: &[Id]) -> usize {
     ids.iter().filter(|id| state.stored(Table::User, &id.key()).is_none()).count()
+}
+
+/// The ID of the first member that is a group: `declared` as one, or among `ids`.
+fn nested_group<'a>(state: &Applied, declared: Option<&str>, ids: impl IntoIterator<Item = &'a Id>) -> Option<String> {
+    let stored = || ids.into_iter().find(|id| state.stored(Table::Group, &id.key()).is_some()).map(Id::to_string);
+    declared.map(|id| id.chars().take(64).collect()).or_else(stored)
+}
+
+fn nesting_error(member: &str, outcome: &str) -> Error {
+    Error::value(format!(
+        "member `{member}` is a group, and nested groups are not supported: send its users as direct members. {outcome}"
+    ))
 }
 
 async fn answer(asked: &Asked, state: Arc<Applied>, status: StatusCode, group: Group) -> Answer {

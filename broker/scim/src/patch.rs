@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 use super::attributes::{Attribute, ENTERPRISE, Form, Named, Resource};
 use super::error::Error;
 use super::filter::Filter;
-use super::resource::{flag, member_ids, value_of};
+use super::resource::{MemberIds, flag, member_ids, value_of};
 
 /// Most operations in one request.
 pub(super) const OPERATIONS_MAX: usize = 1_000;
@@ -415,6 +415,8 @@ pub(super) struct GroupChange {
     pub depends: bool,
     /// Number of members that do not exist.
     pub unknown: usize,
+    /// The first new member that is declared to be a group.
+    pub nested: Option<String>,
 }
 
 /// Combines the operations on a group, in order. `present` returns the current members; it is called only for a filter
@@ -443,7 +445,7 @@ pub(super) fn group_change(
             ("members", Some(filter)) => {
                 let ids =
                     match filter.equalities().filter(|wanted| wanted.len() == 1).and_then(|mut w| w.remove("value")) {
-                        Some(id) => change.known(&id)?,
+                        Some(id) => change.known(&id, operation.kind)?,
                         None => {
                             change.depends = true;
                             present.iter().filter(|(_, member)| filter.element(member)).map(|(id, _)| *id).collect()
@@ -457,7 +459,7 @@ pub(super) fn group_change(
             ("members", None) => match operation.kind {
                 Kind::Remove if operation.value.is_null() || operation.value == json!([]) => change.replace(Vec::new()),
                 kind => {
-                    let ids = change.known(&operation.value)?;
+                    let ids = change.known(&operation.value, kind)?;
                     match kind {
                         Kind::Add => change.put_in(ids),
                         Kind::Remove => change.take_out(ids),
@@ -473,9 +475,12 @@ pub(super) fn group_change(
 
 impl GroupChange {
     /// The members that a value names. Counts entries whose ID no user can have as unknown.
-    fn known(&mut self, value: &Value) -> Result<Vec<Id>, Error> {
-        let (ids, unknown) = member_ids(value)?;
+    fn known(&mut self, value: &Value, kind: Kind) -> Result<Vec<Id>, Error> {
+        let MemberIds { ids, unknown, nested } = member_ids(value)?;
         self.unknown += unknown;
+        if kind != Kind::Remove && self.nested.is_none() {
+            self.nested = nested;
+        }
         Ok(ids)
     }
 

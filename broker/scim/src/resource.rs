@@ -151,6 +151,8 @@ pub(super) struct GroupBody {
     pub members: Vec<Id>,
     /// Number of members with an ID that no user can have.
     pub unknown: usize,
+    /// The first member that is declared to be a group.
+    pub nested: Option<String>,
 }
 
 /// Parses a group.
@@ -163,26 +165,54 @@ pub(super) fn group_fields(body: Value) -> Result<GroupBody, Error> {
         return Err(Error::value("`displayName` is required"));
     }
     let external_id = take_text(&mut object, "externalId")?;
-    let (members, unknown) = member_ids(&object.remove("members").unwrap_or_default())?;
-    Ok(GroupBody { display_name, external_id, members, unknown })
+    let MemberIds { ids: members, unknown, nested } = member_ids(&object.remove("members").unwrap_or_default())?;
+    Ok(GroupBody { display_name, external_id, members, unknown, nested })
 }
 
-/// The IDs in `[{"value": "1-2"}, ...]`, and the number of entries whose ID no user can have. Also accepts a single
-/// object and bare strings.
-pub(super) fn member_ids(members: &Value) -> Result<(Vec<Id>, usize), Error> {
+/// A parsed list of members.
+#[derive(Debug, Default)]
+pub(super) struct MemberIds {
+    /// IDs of the members that are not declared to be groups.
+    pub ids: Vec<Id>,
+    /// Number of those with an ID that no user can have.
+    pub unknown: usize,
+    /// The first member that is declared to be a group.
+    pub nested: Option<String>,
+}
+
+/// Parses `[{"value": "1-2"}, ...]`. Also accepts a single object and bare strings.
+pub(super) fn member_ids(members: &Value) -> Result<MemberIds, Error> {
     let elements = match members {
         Value::Array(elements) => elements.as_slice(),
         Value::Null => &[],
         one => std::slice::from_ref(one),
     };
-    let mut ids = Vec::with_capacity(elements.len());
+    let mut parsed = MemberIds::default();
     for element in elements {
+        if let Some(group) = declared_group(element) {
+            parsed.nested.get_or_insert_with(|| group.to_owned());
+            continue;
+        }
         let id = value_of(element).as_str();
         let id = id.ok_or_else(|| Error::value("a member must be an object with a user's ID as `value`"))?;
-        ids.extend(id.parse::<Id>());
+        match id.parse() {
+            Ok(id) => parsed.ids.push(id),
+            Err(_) => parsed.unknown += 1,
+        }
     }
-    let unknown = elements.len() - ids.len();
-    Ok((ids, unknown))
+    Ok(parsed)
+}
+
+/// The ID of a member whose `type` or `$ref` says that it is a group.
+fn declared_group(member: &Value) -> Option<&str> {
+    let text = |name: &str| member.as_object()?.iter().find(|(key, _)| key.eq_ignore_ascii_case(name))?.1.as_str();
+    let referenced = text("$ref").and_then(|url| {
+        let mut segments = url.trim_end_matches('/').rsplit('/');
+        let id = segments.next()?;
+        segments.next()?.eq_ignore_ascii_case("Groups").then_some(id)
+    });
+    let is_group = referenced.is_some() || text("type").is_some_and(|kind| kind.eq_ignore_ascii_case("Group"));
+    is_group.then(|| text("value").or(referenced).unwrap_or_default())
 }
 
 /// The `value` of an element of a list, or the element itself.

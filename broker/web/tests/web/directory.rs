@@ -89,8 +89,7 @@ async fn disabling_a_user_takes_effect_whatever_else_the_request_contains() {
 async fn unknown_members_do_not_block_changes_to_a_group() {
     let home = Home::new().await;
     let (ann, bob) = (home.user("ann").await, home.user("bob").await);
-    let nested = home.group("nested", &[]).await;
-    let group = home.group("sales", &[id(&ann), id(&bob), "1-99999", id(&nested), "2819c223-7f76-453a"]).await;
+    let group = home.group("sales", &[id(&ann), id(&bob), "1-99999", "2819c223-7f76-453a"]).await;
     assert_eq!(home.members(&group).await, [id(&ann), id(&bob)]);
     let leaves =
         json!([{ "op": "replace", "path": "members", "value": [{ "value": "1-99999" }, { "value": id(&bob) }] }]);
@@ -106,6 +105,47 @@ async fn unknown_members_do_not_block_changes_to_a_group() {
     let put = json!({ "displayName": "sales", "members": [{ "value": "1-99999" }, { "value": id(&bob) }] });
     home.ask("PUT", &group, put).await.expect(200);
     assert_eq!(home.members(&group).await, [id(&bob)]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_nested_group_is_refused_without_blocking_the_removal_of_members() {
+    let home = Home::new().await;
+    let (ann, bob) = (home.user("ann").await, home.user("bob").await);
+    let (temps, group) = (home.group("temps", &[]).await, home.group("sales", &[]).await);
+    let (ann, bob) = (id(&ann), id(&bob));
+    let check = |error: Value| {
+        assert_eq!(error["scimType"], "invalidValue", "{error}");
+        assert!(error["detail"].as_str().unwrap().contains("nested groups are not supported"), "{error}");
+    };
+    let both = json!({ "displayName": "sales", "members": [{ "value": ann }, { "value": bob }] });
+    for nested in [
+        json!({ "value": id(&temps) }),
+        json!({ "value": "2819c223", "Type": "group" }),
+        json!({ "$ref": "https://idp.test/v2/Groups/2819c223" }),
+    ] {
+        let members = json!([{ "value": bob }, nested]);
+        check(home.ask("POST", "Groups", json!({ "displayName": "new", "members": members })).await.expect(400));
+        for (method, body) in [
+            ("PUT", json!({ "displayName": "sales", "members": members })),
+            ("PATCH", json!({ "Operations": [{ "op": "replace", "value": { "members": members } }] })),
+            (
+                "PATCH",
+                json!({ "Operations": [
+                    { "op": "add", "path": "members", "value": [nested] },
+                    { "op": "remove", "path": "members", "value": [{ "value": ann }] },
+                ] }),
+            ),
+        ] {
+            home.ask("PUT", &group, both.clone()).await.expect(200);
+            check(home.ask(method, &group, body.clone()).await.expect(400));
+            assert_eq!(home.members(&group).await, [bob], "{body}");
+        }
+        // The directory must be able to undo the nesting.
+        home.patch(&group, json!([{ "op": "remove", "path": "members", "value": [nested] }])).await.expect(204);
+        assert_eq!(home.members(&group).await, [bob]);
+    }
+    // No refused request has taken the name.
+    home.group("new", &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
