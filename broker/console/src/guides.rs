@@ -134,7 +134,6 @@ static GUIDES: [Guide; 20] = [
             "In your organisation's settings, open Developer settings, OAuth Apps, and register a new application.",
             "Enter the redirect URI below as the authorization callback URL.",
             "Generate a client secret, and copy it and the client ID into this form.",
-            "Under Member privileges, stop members from creating teams: policies refer to teams by name.",
         ],
         preset: &[("name", "github"), ("issuer", "https://github.com")],
     },

@@ -92,6 +92,10 @@ impl<'a> Resolver<'a> {
             (None, [], Some(id)) if before.is_none() && !self.is_rollback => {
                 return Err(Unresolvable::WrongId { noun: kind.noun(), name: written.name.to_owned(), id });
             }
+            // Anybody could have taken this name because it waits. An administrator confirms the holder by writing the ID.
+            (None, [id], None) if before.is_some() && usage != Usage::Restricts && state.is_self_named(kind, *id) => {
+                None
+            }
             (None, [] | [_], _) => holders.first().copied(),
             // Which one does not matter, because it covers all.
             _ if usage == Usage::Restricts => holders.last().copied(),

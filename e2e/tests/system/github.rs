@@ -34,6 +34,19 @@ pub fn start() -> Signing {
     signing
 }
 
+/// After the first sign-in: confirms the team that the policy waits for, as the CLI suggests.
+pub fn confirm_team(signing: &Signing) {
+    let allow = |team: &str| {
+        let policy = format!("{{kind: Policy, name: staff, allow: {{groups: ['{team}']}}}}");
+        let applied = signing.shop.deployment.apply(&policy);
+        assert!(applied.status.success(), "{}", said(&applied));
+        said(&applied)
+    };
+    let warning = allow("github/staff");
+    let exact = warning.split('`').find(|quoted| quoted.starts_with("github/staff#"));
+    allow(exact.unwrap_or_else(|| panic!("no ID in: {warning}")));
+}
+
 fn is_refused(signing: &mut Signing, setting: &str, why: &str) {
     signing.identity.control(setting);
     let (output, _) = signing.log_in(&[]);
@@ -66,6 +79,7 @@ fn access_follows_the_membership_and_teams_of_a_github_organisation() {
     is_refused(&mut signing, "membership/billing_manager", "not an active member");
     signing.identity.control("membership/member");
     succeeded(&signing.log_in(&[]));
+    confirm_team(&signing);
     signing.gets_in();
 
     for (setting, logged) in [("fault/page", "cannot revalidate a sign-in"), ("limited/1", "GitHub rate limit")] {

@@ -219,7 +219,8 @@ pub struct Unresolved {
     pub name: String,
     /// `not_found`: nothing has this name yet; the policy will apply to the first object that does. `deleted`: the
     /// policy refers to a deleted holder of the name. `renamed`: the policy refers to the
-    /// object that used to have this name, not to the one that has it now.
+    /// object that used to have this name, not to the one that has it now. `unconfirmed`: a GitHub user or team appeared
+    /// under this name after it was written, and gets no access until it is replaced with `similar`.
     pub why: String,
     /// An existing name that is similar.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -45,7 +45,11 @@ fn find(
     };
     let missing = |reference: &Reference| {
         let why = if reference.id.is_some() { "deleted" } else { "not_found" };
-        one(reference, policy::name_now(state, reference), why)
+        let name = policy::name_now(state, reference);
+        match unconfirmed_holder(state, reference) {
+            Some(id) => Unresolved { similar: Some(format!("{name}#{id}")), ..one(reference, name, "unconfirmed") },
+            None => one(reference, name, why),
+        }
     };
     for row in policies {
         let is_missing = |name: &String| {
@@ -69,6 +73,15 @@ fn find(
     }
     unresolved.sort();
     unresolved
+}
+
+/// The GitHub user or team that has taken a waiting name.
+fn unconfirmed_holder(state: &State, reference: &Reference) -> Option<Id> {
+    let kind = reference.holder_kind()?;
+    if reference.id.is_some() {
+        return None;
+    }
+    state.living_holder(kind, &reference.name).filter(|id| state.is_self_named(kind, *id))
 }
 
 /// The same, with similar names, for people who have just written them.

@@ -142,6 +142,11 @@ pub(crate) fn warn_unresolved(one: &Unresolved) {
     let name: String = name.chars().map(visible).collect();
     let similar = one.similar.as_deref().map(|name| format!("; did you mean `{name}`?")).unwrap_or_default();
     match one.why.as_str() {
+        "unconfirmed" => warn(format_args!(
+            "{kind} `{name}` gets no access from `{policy}{group}`, which named it before it appeared on GitHub; check \
+             that it is the one you meant, then write `{}`",
+            one.similar.as_deref().unwrap_or_default()
+        )),
         "deleted" if policy.is_empty() => warn(format_args!(
             "group `{group}` lists User `{name}`, who was deleted; it will not admit a new user of that name (for the \
              new one, run `selvedge group add-member`)"

@@ -7,7 +7,7 @@
 use super::{group, login, sign_out, user};
 use crate::command::{ChangeGroup, ConfirmedLogin, GithubMember, GithubOrganisation, GroupFields, UserFields};
 use crate::decide::{Draft, invalid, not_found};
-use crate::rows::{Directory, Group, Login, User};
+use crate::rows::{Directory, Group, HolderKind, Login, User};
 use crate::state::{IndexKey, Shared};
 use crate::{Event, Id, Rejected, RejectedCode, State, spec};
 
@@ -183,6 +183,16 @@ fn denied(why: &str) -> Rejected {
 }
 
 impl State {
+    /// Returns true for a GitHub user or team. Members choose those names, so taking one must not give access.
+    pub fn is_self_named(&self, kind: HolderKind, id: Id) -> bool {
+        let directory = match kind {
+            HolderKind::User => self.by_id::<User>(id).and_then(|user| user.directory),
+            HolderKind::Group => self.group_without_users(id).and_then(|group| group.directory),
+            HolderKind::Workload => None,
+        };
+        directory.and_then(|id| self.by_id::<Directory>(id)).is_some_and(|directory| directory.github.is_some())
+    }
+
     /// For a GitHub user, until when brokers can check their membership, which takes a login. 0 if they have none.
     pub(crate) fn github_checks_until_ms(&self, user: Id) -> Option<u64> {
         self.by_id::<Directory>(self.by_id::<User>(user)?.directory?)?.github?;

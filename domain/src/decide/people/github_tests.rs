@@ -88,11 +88,11 @@ fn groups_follow_teams_and_a_check_without_changes_has_no_events() {
 #[test]
 fn a_reused_name_inherits_denies_but_no_permits() {
     let mut replica = replica();
+    let first = sign_in(&mut replica, member(1, "ann", &[(10, "ops")]));
     for effect in ["allow", "deny"] {
         let policy = format!("{{kind: Policy, name: {effect}, {effect}: {{groups: [ops]}}}}");
         replica.done(replica.owner(), apply(objects(&policy)));
     }
-    let first = sign_in(&mut replica, member(1, "ann", &[(10, "ops")]));
     let second = sign_in(&mut replica, member(2, "Ann", &[(20, "ops")]));
     assert_ne!(first.user, second.user);
     assert_eq!(user(&replica, &first).user_name, "ann~1");
@@ -100,6 +100,26 @@ fn a_reused_name_inherits_denies_but_no_permits() {
     assert_eq!(reference("allow").id, Some(group_id(&replica, "ops~10")));
     assert!(replica.state.restricted(&reference("deny")).contains(&group_id(&replica, "ops")));
     assert_eq!(sign_in(&mut replica, member(1, "anna", &[])).user, first.user);
+}
+
+#[test]
+fn a_waiting_allow_rule_admits_a_new_team_or_user_only_by_id() {
+    for (field, name) in [("groups", "ops"), ("groups", "hub/ops"), ("users", "hub/eve")] {
+        let mut replica = replica();
+        let held = |replica: &Replica| replica.state.find::<Policy>(IndexKey::name("p")).unwrap().references[0].id;
+        let allow = |replica: &mut Replica, name: &str| {
+            let policy = format!("{{kind: Policy, name: p, allow: {{{field}: ['{name}']}}}}");
+            replica.done(replica.owner(), apply(objects(&policy)));
+            held(replica)
+        };
+        allow(&mut replica, name);
+        let eve = sign_in(&mut replica, member(1, "eve", &[(10, "ops")]));
+        assert_eq!(held(&replica), None, "{name}");
+        assert_eq!(allow(&mut replica, name), None, "applying `{name}` again confirms nobody");
+        let id = if field == "users" { eve.user.unwrap() } else { group_id(&replica, "ops") };
+        assert_eq!(allow(&mut replica, &format!("{name}#{id}")), Some(id), "{name}");
+        assert_eq!(allow(&mut replica, name), Some(id), "{name}");
+    }
 }
 
 #[test]

@@ -94,10 +94,12 @@ pub(crate) fn take(draft: &mut Draft, kind: HolderKind, id: Id, old: Option<&Ide
     }
     if kind == HolderKind::Group && old.is_none() {
         let is_pushed = draft.state.group_without_users(id).is_some_and(|group| group.is_pushed());
+        let is_self_named = draft.state.is_self_named(kind, id);
         let has_left_place = |earlier: &Holder| {
             earlier.successor.is_none()
                 && earlier.directory == new.directory
                 && !(is_pushed && earlier.had_no_directory)
+                && (!is_self_named || earlier.external_ids.contains(&new.external_id))
                 && !draft.state.exists(kind, earlier.id())
                 && earlier.names.last().is_some_and(|name| is_same_name(name, &new.name))
         };

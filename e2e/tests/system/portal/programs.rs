@@ -301,6 +301,7 @@ fn with_keep_alive_short_bodies_share_connections_and_a_request_is_never_sent_tw
 fn a_github_users_token_works_only_while_they_are_signed_in() {
     let mut signing = crate::github::start();
     crate::login::succeeded(&signing.log_in(&[]));
+    crate::github::confirm_team(&signing);
     let Signing { shop, provider, identity, state } = signing;
     let [listen, health] = free_ports();
     let mut front = Front { shop, application: Application::start(), provider, listen, health };
