@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use selvedge_domain::agent::is_network_service;
 use selvedge_domain::rows::Transport;
 use selvedge_domain::segment::transport_name;
 use selvedge_link::dial::Via;
@@ -16,7 +17,7 @@ use super::Error;
 const ESSENTIALS: [&str; 8] = ["22/tcp", "53/tcp", "53/udp", "67/udp", "68/udp", "123/udp", "546/udp", "547/udp"];
 const ESSENTIALS_MAX: usize = 64;
 
-/// Destination ports that always pass, in both directions.
+/// Destination ports that need no allow rule, in both directions, and stay open while no process filters the host.
 pub(super) type Essentials = BTreeSet<(Transport, u16)>;
 
 /// The file, in TOML.
@@ -33,7 +34,7 @@ struct File {
     via: Via,
 }
 
-/// What the host does while its agent is dead.
+/// What the host does while its agent is stopped or dead.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum OnFailure {
@@ -63,6 +64,16 @@ impl Config {
     /// **Errors**: [`Error::Config`].
     pub fn load(path: &Path) -> Result<Self, Error> {
         config::load(path, |text| Self::parse(path, text)).map_err(Error::Config)
+    }
+
+    /// The state directory.
+    pub fn state(&self) -> &Path {
+        &self.state
+    }
+
+    /// Returns true if connections to a port pass without a decision or a record.
+    pub(super) fn is_exempt(&self, transport: Transport, port: u16) -> bool {
+        is_network_service(transport, port) && self.essentials.contains(&(transport, port))
     }
 
     /// The settings that a standby needs, as JSON. The file may have changed since the agent accepted it.

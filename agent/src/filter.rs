@@ -47,14 +47,14 @@ struct Installed {
 
 impl Filter {
     /// Begins to filter with these rules; with the default ones, it observes.
-    pub(super) fn start(config: Config, rules: Rules) -> Result<Self, Error> {
+    pub(super) fn start(config: Config, rules: Rules, queue: Queue) -> Result<Self, Error> {
         let own = rules.site.peers.iter().find(|peer| peer.id == rules.agent);
         let clients =
             own.into_iter().flat_map(|own| &own.clients).filter_map(|at| rules.site.programs.get(*at as usize));
         let clients: Vec<_> = clients.cloned().map(Arc::new).collect();
         let guard = Arc::new(Guard::new(config, Judge::new(rules))?);
         clients.iter().filter(|program| !program.modified).for_each(|program| guard.note(program, true));
-        let queue = Arc::new(bind()?);
+        let queue = Arc::new(queue);
         for _ in 0..THREADS {
             let (guard, queue) = (guard.clone(), queue.clone());
             vital_thread("decide", move || {

@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use selvedge_domain::agent::is_network_service;
 use selvedge_domain::rows::Transport;
 use selvedge_domain::segment::transport_name;
 
@@ -20,20 +21,34 @@ const ENTRIES: [&str; 3] = ["INPUT ! -i lo", "OUTPUT", "FORWARD"];
 
 /// Installs the rules, or replaces them without a gap. With `bypass`, everything passes while no agent runs.
 pub(super) fn install(essentials: &Essentials, bypass: bool) -> io::Result<()> {
-    let pass = |(transport, port): &(Transport, u16)| {
-        format!("-A {CHAIN} -p {} --dport {port} -j RETURN\n", transport_name(*transport))
-    };
-    let passed: String = essentials.iter().map(pass).collect();
-    let wait = format!("-j NFQUEUE --queue-num {}{}", queue::NUMBER, if bypass { " --queue-bypass" } else { "" });
-    let table = format!(
-        "*security\n:{CHAIN} - [0:0]\n{passed}-A {CHAIN} -p tcp --tcp-flags SYN,ACK SYN {wait}\n\
-         -A {CHAIN} -p udp -m conntrack ! --ctstatus CONFIRMED {wait}\nCOMMIT\n"
-    );
+    let table = table(essentials, bypass);
     let enter = |entry| {
         format!("$t -w -t security -C {entry} -j {CHAIN} 2>/dev/null || $t -w -t security -I {entry} -j {CHAIN}\n")
     };
     for_each_family(&format!("printf %s '{table}' | $t-restore -w --noflush\n{}", ENTRIES.map(enter).concat()))
         .map(drop)
+}
+
+fn table(essentials: &Essentials, bypass: bool) -> String {
+    let wait = |transport: Transport, bypass: bool| {
+        let first_packet = match transport {
+            Transport::Tcp => "--tcp-flags SYN,ACK SYN",
+            Transport::Udp => "-m conntrack ! --ctstatus CONFIRMED",
+        };
+        format!(
+            "{first_packet} -j NFQUEUE --queue-num {}{}",
+            queue::NUMBER,
+            if bypass { " --queue-bypass" } else { "" }
+        )
+    };
+    let essential = |&(transport, port): &(Transport, u16)| {
+        // The bypass lets an operator in while no process serves the queue.
+        let action = if is_network_service(transport, port) { "-j RETURN".to_owned() } else { wait(transport, true) };
+        format!("-A {CHAIN} -p {} --dport {port} {action}\n", transport_name(transport))
+    };
+    let essential: String = essentials.iter().map(essential).collect();
+    let [tcp, udp] = [Transport::Tcp, Transport::Udp].map(|transport| wait(transport, bypass));
+    format!("*security\n:{CHAIN} - [0:0]\n{essential}-A {CHAIN} -p tcp {tcp}\n-A {CHAIN} -p udp {udp}\nCOMMIT\n")
 }
 
 /// The table as it is now, to notice that somebody has changed it.
@@ -72,5 +87,23 @@ fn for_each_family(script: &str) -> io::Result<String> {
     match ran.status.success() {
         true => Ok(String::from_utf8_lossy(&ran.stdout).into_owned()),
         false => Err(io::Error::other(String::from_utf8_lossy(&ran.stderr).trim())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ssh_waits_for_a_running_agent_and_passes_without_one() {
+        let table = table(&[(Transport::Tcp, 22), (Transport::Udp, 53)].into(), false);
+        for rule in [
+            "-A SELVEDGE -p tcp --dport 22 --tcp-flags SYN,ACK SYN -j NFQUEUE --queue-num 24095 --queue-bypass",
+            "-A SELVEDGE -p udp --dport 53 -j RETURN",
+            "-A SELVEDGE -p tcp --tcp-flags SYN,ACK SYN -j NFQUEUE --queue-num 24095",
+            "-A SELVEDGE -p udp -m conntrack ! --ctstatus CONFIRMED -j NFQUEUE --queue-num 24095",
+        ] {
+            assert!(table.lines().any(|line| line == rule), "{table}");
+        }
     }
 }

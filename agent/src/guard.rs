@@ -60,6 +60,7 @@ pub(super) struct Connection {
     pub(super) to: End,
     pub(super) transport: Transport,
     pub(super) port: u16,
+    pub(super) is_essential: bool,
 }
 
 impl Current {
@@ -212,16 +213,19 @@ impl Guard {
     pub(super) fn connection(&self, from: End, to: End, transport: Transport, address: SocketAddr) -> Connection {
         let is_remote = matches!(from, End::Remote(_));
         let port = if is_remote { self.networks.load().public_port(transport, address) } else { address.port() };
-        Connection { from, to, transport, port }
+        // As in the firewall rules, which see the translated port.
+        let is_essential = self.config.load().essentials.contains(&(transport, address.port()));
+        Connection { from, to, transport, port, is_essential }
     }
 
     pub(super) fn decide(&self, connection: &Connection) -> Arc<Decision> {
         let (current, now_ms) = (self.current.load(), now_ms());
-        let Connection { from, to, transport, port } = connection;
+        let Connection { from, to, transport, port, is_essential } = connection;
         if let Some(known) = current.decisions.lock().get(connection).filter(|_| now_ms < current.until_ms) {
             return known.clone();
         }
-        let decision = Arc::new(current.judge.decide(from, to, *transport, *port, now_ms));
+        let decide = if *is_essential { Judge::decide_essential } else { Judge::decide };
+        let decision = Arc::new(decide(&current.judge, from, to, *transport, *port, now_ms));
         let mut decisions = current.decisions.lock();
         if decisions.len() > DECISIONS_MAX {
             decisions.clear();
@@ -231,7 +235,7 @@ impl Guard {
     }
 
     pub(super) fn record(&self, connection: &Connection, decision: &Arc<Decision>, established: bool) {
-        let Connection { from, to, transport, port } = connection;
+        let Connection { from, to, transport, port, .. } = connection;
         for (end, is_client) in [(from, true), (to, false)] {
             if let End::Local(Some(program)) = end {
                 self.note(program, is_client);

@@ -4,6 +4,7 @@
 //! and the process's program, and decides with the rules that a broker has sent. Later packets never leave the kernel.
 //!
 //! **Invariant:** except on essential ports, no first packet passes an enforcing host before its program was looked up.
+//! **Invariant:** stopping the agent does not open an enforcing host, unless `on_failure` says so.
 //! **Invariant:** no connection waits for a broker.
 //! **Invariant:** an enforcement that is not confirmed ends by this host's clock, with or without a broker.
 
@@ -33,6 +34,7 @@ mod sweep;
 mod uplink;
 
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
@@ -99,7 +101,7 @@ struct Agent {
     end: Arc<End>,
 }
 
-/// Runs an agent until its signals end it, and then lets all connections pass. Needs a runtime with several threads.
+/// Runs an agent until its signals end it; its standby then goes on enforcing. Needs a runtime with several threads.
 ///
 /// **Errors**: only for problems found before it starts; after that it retries indefinitely.
 pub async fn run(service: Service) -> Result<(), Error> {
@@ -125,11 +127,12 @@ pub async fn run(service: Service) -> Result<(), Error> {
         Err(error) => stored::fallback(error, config.on_failure),
     };
     let pid = stored.pid();
-    let has_died = !matches!(pid, Ok(None));
+    let had_pid = !matches!(pid, Ok(None));
+    let has_died = !stored.take_stopped() && had_pid;
     state_file::or_report(pid);
     stored.save_pid()?;
-    let started = block_in_place(|| Filter::start(config.clone(), rules.clone()));
-    let filter = started.inspect_err(|_| drop((!has_died).then(|| stored.remove_pid())))?;
+    let started = block_in_place(|| Filter::start(config.clone(), rules.clone(), filter::bind()?));
+    let filter = started.inspect_err(|_| drop((!had_pid).then(|| stored.remove_pid())))?;
     let (guard, mut standby) = (filter.guard.clone(), Standby::start(&filter.guard.config.load())?);
     if let Some(error) = loaded.err() {
         guard.alert(AlertKind::RulesRemoved, &error.to_string());
@@ -181,9 +184,15 @@ pub async fn run(service: Service) -> Result<(), Error> {
         _ = taken.wait_for(|_| false) => return Err(Error::Machine("the inventory has stopped".to_owned())),
         ended = agent => ended.map_err(io::Error::other)?,
     }
-    standby.dismiss()?;
-    block_in_place(firewall::remove)?;
-    stored.remove_pid()?;
+    let config = guard.config.load_full();
+    if config.on_failure == OnFailure::Pass || guard.current.load().judge.enforced(now_ms()).is_empty() {
+        standby.dismiss()?;
+        block_in_place(firewall::remove)?;
+        stored.remove_pid()?;
+    } else {
+        retrying(stored.mark_stopped());
+        info!("the standby process keeps enforcing the last rules; to open this host, run `selvedge agent restore`");
+    }
     let last = guard.flows.lock().take(now_ms(), true);
     uplink.unsent.flows.extend(last.flows);
     uplink.unsent.alerts.extend(last.alerts);
@@ -207,18 +216,26 @@ fn close_if_enforced(config: &Config) -> io::Result<()> {
     firewall::install(&config.essentials, false)
 }
 
-/// Lets all connections pass on a host whose agent has died: removes the firewall rules and ends the standby.
+/// Returns true if a state directory has rules that a standby or the firewall may still enforce.
+pub fn may_enforce(state: &Path) -> bool {
+    match Stored::new(state).rules() {
+        Ok(rules) => rules.is_some_and(|rules| !Judge::new(rules).enforced(now_ms()).is_empty()),
+        Err(_) => true,
+    }
+}
+
+/// Lets all connections pass on a host whose agent is not running: removes the firewall rules and ends the standby.
 ///
 /// **Errors** if the agent is running, or the host does not permit it.
-pub fn restore(config: &Config) -> Result<(), Error> {
+pub fn restore(state: &Path) -> Result<(), Error> {
     need_root()?;
-    let stored = Stored::new(&config.state);
+    let stored = Stored::new(state);
     let is_agent = |pid| {
         std::fs::read(format!("/proc/{pid}/cmdline"))
             .is_ok_and(|line| memchr::memmem::find(&line, b"agent\0run\0").is_some())
     };
     if state_file::or_report(stored.pid()).is_some_and(is_agent) {
-        return Err(Error::Machine("the agent is running; stopping it removes its firewall rules".to_owned()));
+        return Err(Error::Machine("the agent is running; stop its service first".to_owned()));
     }
     stored.remove_pid()?;
     // The standby would put the rules back.

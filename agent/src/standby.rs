@@ -1,4 +1,4 @@
-//! A second process that goes on with the last rules if the agent dies, until a new agent starts.
+//! A second process that goes on with the last rules if the agent stops or dies, until a new agent starts.
 
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::process::CommandExt as _;
@@ -13,7 +13,7 @@ use selvedge_domain::agent::Judge;
 use tracing::{info, warn};
 
 use super::config::OnFailure;
-use super::filter::{Filter, retrying};
+use super::filter::{Filter, bind, retrying};
 use super::stored::Stored;
 use super::{Config, Error, TICK, now_ms};
 
@@ -84,14 +84,19 @@ pub fn standby(file: &Path) -> Result<(), Error> {
     }
     let rules = stored.rules_or_fallback(config.on_failure);
     if config.on_failure == OnFailure::Pass || Judge::new(rules.clone()).enforced(now_ms()).is_empty() {
-        warn!("the agent has died; all connections are allowed until it starts again");
+        warn!("the agent is not running; all connections are allowed until it starts again");
         return Ok(());
     }
     if !is_wanted() {
         return Ok(());
     }
-    let mut filter = Filter::start(config, rules)?;
-    warn!("the agent has died; enforcing its last rules until it starts again");
+    let queue = bind()?;
+    // `restore` may have had the queue meanwhile, and its firewall rules must stay removed.
+    if !is_wanted() {
+        return Ok(());
+    }
+    let mut filter = Filter::start(config, rules, queue)?;
+    warn!("the agent is not running; enforcing its last rules until it starts again");
     let mut maintained = Instant::now();
     while is_wanted() {
         std::thread::sleep(POLL);
@@ -101,5 +106,9 @@ pub fn standby(file: &Path) -> Result<(), Error> {
         }
     }
     info!("standby process is handing over to the agent");
-    Ok(stored.save_unsent(&filter.guard.flows.lock().take(now_ms(), true))?)
+    let mut unsent = stored.take_unsent();
+    let last = filter.guard.flows.lock().take(now_ms(), true);
+    unsent.flows.extend(last.flows);
+    unsent.alerts.extend(last.alerts);
+    Ok(stored.save_unsent(&unsent)?)
 }

@@ -36,7 +36,7 @@ impl Stored {
         self.replace("rules", &encode(rules))
     }
 
-    /// The process that runs the agent, or did until it died.
+    /// The process that runs the agent, or did until its standby took over.
     pub(super) fn pid(&self) -> Result<Option<u32>, state_file::Error> {
         let parse = |bytes: &[u8]| str::from_utf8(bytes).ok()?.strip_suffix('\n')?.parse().ok();
         state_file::read(&self.0.join("agent.pid"), REBUILT, |bytes| parse(bytes).ok_or("not a process ID"))
@@ -49,6 +49,16 @@ impl Stored {
     pub(super) fn remove_pid(&self) -> io::Result<()> {
         let removed = fs::remove_file(self.0.join("agent.pid"));
         removed.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+    }
+
+    /// Notes that the agent was stopped. Its process ID stays, because that keeps the standby running.
+    pub(super) fn mark_stopped(&self) -> io::Result<()> {
+        self.replace("stopped", b"")
+    }
+
+    /// Removes that note, and returns true if it was there.
+    pub(super) fn take_stopped(&self) -> bool {
+        fs::remove_file(self.0.join("stopped")).is_ok()
     }
 
     /// Takes what an earlier run or its standby could not report.

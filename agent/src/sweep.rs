@@ -88,7 +88,7 @@ impl Sweep<'_> {
 
     fn datagrams(&self, flow: &Tracked) -> io::Result<()> {
         let Tracked { transport, from, dialled, to, .. } = *flow;
-        if self.guard.config.load().essentials.contains(&(transport, to.port())) {
+        if self.guard.config.load().is_exempt(transport, to.port()) {
             return Ok(());
         }
         let source = match self.networks.with(from.ip()) {
@@ -117,7 +117,7 @@ impl Sweep<'_> {
     }
 
     fn is_denied(&self, from: End, to: End, transport: Transport, address: SocketAddr) -> bool {
-        if self.guard.config.load().essentials.contains(&(transport, address.port())) {
+        if self.guard.config.load().is_exempt(transport, address.port()) {
             return false;
         }
         let connection = self.guard.connection(from, to, transport, address);

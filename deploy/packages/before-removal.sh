@@ -11,6 +11,8 @@ for unit in update.path client.service agent.service portal.service gateway.serv
   if [ -d /run/systemd/system ]; then systemctl stop "selvedge-$unit" || true; fi
   if command -v systemctl >/dev/null; then systemctl --quiet disable "selvedge-$unit" || true; fi
 done
+# An agent's enforcement outlasts its service.
+if [ -e /etc/selvedge/agent.toml ]; then /usr/bin/selvedge agent restore || true; fi
 # The block of `client up --exit` outlasts the client.
 if command -v nft >/dev/null; then nft delete table inet selvedge-exit 2>/dev/null || true; fi
 if command -v ip >/dev/null; then

@@ -67,6 +67,14 @@ impl Hosts {
         wait("the agent to start", || std::fs::read_to_string(&log).is_ok_and(|log| log.contains("agent started")));
     }
 
+    /// Opens a host whose agent is not running.
+    pub fn restore(&self, deployment: &Deployment, name: &str) {
+        let own =
+            deployment.command(&["agent", "restore", "--config", text(&deployment.path(&format!("{name}.toml")))]);
+        let output = self.command(name, name).arg(own.get_program()).args(own.get_args()).output().expect("a shell");
+        assert!(output.status.success(), "{}", said(&output));
+    }
+
     /// The directory of a host's cgroup, or of one below it such as `web/nginx.service`.
     pub fn cgroup(&self, path: &str) -> PathBuf {
         let cgroup = self.cgroup.join(path);

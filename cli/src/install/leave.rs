@@ -104,5 +104,9 @@ async fn give_up(dir: &Path, force: bool) -> anyhow::Result<()> {
         }
     }
     State::erase(dir)?;
+    if selvedge_agent::may_enforce(dir) {
+        selvedge_agent::restore(dir)
+            .context("this host has left, but is still filtered: run `selvedge agent restore`")?;
+    }
     output::line("left the cluster, and deleted this machine's identity")
 }

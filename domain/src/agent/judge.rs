@@ -119,11 +119,29 @@ impl Judge {
 
     /// Decides about a connection.
     pub fn decide(&self, from: &End, to: &End, transport: Transport, port: u16, now_ms: u64) -> Decision {
+        self.evaluate(from, to, (transport, port), now_ms, true)
+    }
+
+    /// Decides about a connection to an essential port, which needs no permit. Denies apply.
+    pub fn decide_essential(&self, from: &End, to: &End, transport: Transport, port: u16, now_ms: u64) -> Decision {
+        self.evaluate(from, to, (transport, port), now_ms, false)
+    }
+
+    fn evaluate(
+        &self,
+        from: &End,
+        to: &End,
+        (transport, port): (Transport, u16),
+        now_ms: u64,
+        needs_permit: bool,
+    ) -> Decision {
         // If several hosts claim an address, the connection must be permitted for each of them.
         let mut all = Vec::new();
         for (to, destination) in self.destinations(to, transport, port) {
             for (from, source, peer) in self.sources(from) {
-                let ask = |source: &[Id]| self.policies.decide_at(source, &destination, transport, port, now_ms);
+                let ask = |source: &[Id]| {
+                    self.policies.evaluate(source, &destination, (transport, port), now_ms, needs_permit)
+                };
                 let mut talk = ask(&source);
                 if let Some(peer) = peer {
                     // A simulation shows what would happen if both hosts enforced.

@@ -26,6 +26,8 @@ pub use program::{Identities, PUBLIC, Program};
 pub use rules::{Peer, PeerListener, Rules, SiteRules};
 pub use suggest::{Proposal, suggest};
 
+use crate::rows::Transport;
+
 /// Largest encoded inventory of a host.
 pub const INVENTORY_BYTES_MAX: usize = 192 * 1024;
 /// Largest rules that are sent to an agent, in bytes.
@@ -36,3 +38,9 @@ pub const RECORDS_PER_MINUTE_MAX: usize = 4_000;
 pub const TRIAL_MS: u64 = 300_000;
 /// The same at most.
 pub const TRIAL_MS_MAX: u64 = 24 * 3_600_000;
+
+/// Returns true for DNS, DHCP and NTP. Where these ports are essential, no policy applies to them: without them, a host could
+/// not reach a broker to learn that a deny was withdrawn.
+pub fn is_network_service(transport: Transport, port: u16) -> bool {
+    matches!((transport, port), (_, 53) | (Transport::Udp, 67 | 68 | 123 | 546 | 547))
+}

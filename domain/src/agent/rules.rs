@@ -78,7 +78,7 @@ pub struct Peer {
     /// Programs that have opened connections.
     #[prost(uint32, repeated, tag = "6")]
     pub clients: Vec<u32>,
-    /// Ports to which its agent lets every connection pass.
+    /// Ports for which its agent requires no allow rule.
     #[prost(message, repeated, tag = "7")]
     pub essentials: Vec<PortRange>,
 }

@@ -149,6 +149,20 @@ fn a_server_does_not_rely_on_a_client_that_lets_the_port_pass() {
 }
 
 #[test]
+fn an_essential_port_needs_no_permit_but_obeys_a_deny() {
+    let replica = replica("{kind: Policy, name: no-ssh, deny: {software: [billing], tcp: [22]}}");
+    let ssh = |enforcing: &[Id], name: &str| {
+        let judge = Judge::new(Rules { agent: APP, site: rules(&replica, enforcing), ..Rules::default() });
+        let decision = judge.decide_essential(&local(program(name)), &remote("10.0.0.2"), Transport::Tcp, 22, 5);
+        (decision.verdict, decision.simulated)
+    };
+    assert_eq!(ssh(&[APP], "ssh"), (Verdict::Allowed, None));
+    assert_eq!(ssh(&[APP], "billing"), (Verdict::Denied, None));
+    assert_eq!(ssh(&[policy(&replica, "no-ssh")], "billing"), (Verdict::Denied, None));
+    assert_eq!(ssh(&[], "billing"), (Verdict::Observed, None));
+}
+
+#[test]
 fn an_enforced_forbid_spares_its_exception_and_cannot_be_deleted() {
     let cedar = r#"forbid(principal, action == Action::"talk", resource in Software::"db") unless { principal in Software::"billing" };"#;
     let mut replica = replica(&format!("{{kind: Policy, name: only, cedar: '{cedar}'}}"));

@@ -74,6 +74,18 @@ impl TalkPolicies {
 
     /// Decides without the permits that have ended by this time. Only the log lifts a deny: a host's clock may be wrong.
     pub fn decide_at(&self, from: &[Id], to: &[Id], transport: Transport, port: u16, now_ms: u64) -> Talk {
+        self.evaluate(from, to, (transport, port), now_ms, true)
+    }
+
+    /// Like [`Self::decide_at`], but without `needs_permit` it allows whatever no policy denies.
+    pub(crate) fn evaluate(
+        &self,
+        from: &[Id],
+        to: &[Id],
+        (transport, port): (Transport, u16),
+        now_ms: u64,
+        needs_permit: bool,
+    ) -> Talk {
         let fits = |scopes: &[Scope], software: &[Id]| {
             scopes.iter().any(|scope| !matches!(scope, Scope::Entity(id, _) if !software.contains(id)))
         };
@@ -98,9 +110,10 @@ impl TalkPolicies {
             outcomes.push((loaded, result));
         }
         let (reason, deciding) = conclude(outcomes.iter().filter(|(loaded, _)| !loaded.is_simulated()));
+        let allows = |reason: Reason| reason == Reason::Allowed || (!needs_permit && reason == Reason::NoPermit);
         Talk {
-            allowed: reason == Reason::Allowed,
-            simulated: conclude(outcomes.iter()).0 == Reason::Allowed,
+            allowed: allows(reason),
+            simulated: allows(conclude(outcomes.iter()).0),
             deciding: deciding.iter().map(|loaded| loaded.policy_ref()).collect(),
             guarding,
         }

@@ -73,7 +73,7 @@ pub struct Inventory {
     /// What the agent costs its host.
     #[prost(message, optional, tag = "6")]
     pub overhead: Option<Overhead>,
-    /// Ports to which it lets every connection pass.
+    /// Ports for which it requires no allow rule.
     #[prost(message, repeated, tag = "7")]
     pub essentials: Vec<PortRange>,
 }

@@ -78,6 +78,8 @@ struct Role<'a> {
     /// Gets the output so far.
     is_ready: &'a dyn Fn(&str) -> bool,
     stop: Signal,
+    /// Ends what outlives the role's process.
+    after_stop: &'a dyn Fn(),
 }
 
 impl Role<'_> {
@@ -87,7 +89,7 @@ impl Role<'_> {
         wait("the role to write its state", || (self.is_ready)(&run.output()) && self.dir.join(awaited).exists());
         let mut files = BTreeMap::new();
         walk(&self.dir, &mut files);
-        run.stop(self.stop);
+        self.stop(run);
         walk(&self.dir, &mut files);
         files
     }
@@ -115,7 +117,7 @@ impl Role<'_> {
                         reports(&output, path) && (self.is_ready)(&output)
                     });
                     check();
-                    run.stop(self.stop);
+                    self.stop(run);
                 } else {
                     let status = wait_for("the role to refuse the file", || {
                         run.output();
@@ -131,7 +133,7 @@ impl Role<'_> {
         }
         let mut run = self.start();
         wait("the role to start with its restored files", || (self.is_ready)(&run.output()));
-        run.stop(self.stop);
+        self.stop(run);
     }
 
     fn start(&self) -> Run {
@@ -139,6 +141,11 @@ impl Role<'_> {
         let file = File::create(&log).expect("a log file");
         let process = Process::spawn((self.command)().stdout(file.try_clone().expect("a log file")).stderr(file));
         Run { process, log, printed_bytes: 0 }
+    }
+
+    fn stop(&self, run: Run) {
+        run.stop(self.stop);
+        (self.after_stop)();
     }
 }
 
@@ -200,6 +207,7 @@ fn a_broker_reports_every_damaged_file() {
         command: &|| deployment.command(&["broker", "--config", text(&deployment.path("b1.toml"))]),
         is_ready: &|_| deployment.brokers[0].is_ready(),
         stop: Signal::KILL,
+        after_stop: &|| {},
     };
     broker.damage_each(&broker.files("node/checkpoint.key"), &|| {});
 }
@@ -227,6 +235,7 @@ fn a_connector_a_portal_a_client_and_the_command_line_report_every_damaged_file(
             command: &|| deployment.command(&[kind, "run", "--config", text(&config)]),
             is_ready: &|_| is_ready(health),
             stop: Signal::KILL,
+            after_stop: &|| {},
         };
         service.damage_each(&service.files("checkpoint"), &|| {});
     }
@@ -237,6 +246,7 @@ fn a_connector_a_portal_a_client_and_the_command_line_report_every_damaged_file(
         command: &|| deployment.command(&["client", "proxy", "--listen", &listen.to_string(), "--state", text(&state)]),
         is_ready: &|output| output.contains("listening on"),
         stop: Signal::KILL,
+        after_stop: &|| {},
     };
     client.damage_each(&client.files("checkpoint"), &|| {});
 
@@ -245,6 +255,7 @@ fn a_connector_a_portal_a_client_and_the_command_line_report_every_damaged_file(
         command: &|| deployment.command(&["cluster", "status", "--json"]),
         is_ready: &|output| output.contains("\"brokers\""),
         stop: Signal::KILL,
+        after_stop: &|| {},
     };
     command_line.damage_each(&command_line.files("positions"), &|| {});
 }
@@ -265,6 +276,7 @@ fn a_gateway_and_an_agent_report_every_damaged_file_and_the_host_stays_closed() 
         command: &|| sites::command(&deployment, "gateway", "gw", "gw"),
         is_ready: &|_| sites::on("gw", "curl -sS 127.0.0.1:8091/readyz").1 == "ready\n",
         stop: Signal::KILL,
+        after_stop: &|| {},
     };
     gateway.damage_each(&gateway.files("checkpoint"), &|| {});
 
@@ -278,11 +290,14 @@ fn a_gateway_and_an_agent_report_every_damaged_file_and_the_host_stays_closed() 
     wait("the observing host to be open", is_open);
     deployment.ok(&["agent", "mode", "enforce", "--site", "dc"]);
     deployment.ok(&["agent", "confirm", "--site", "dc"]);
-    let is_confirmed = |table: &str| table.contains("NFQUEUE") && !table.contains("--queue-bypass");
+    // Only ssh keeps its bypass.
+    let is_confirmed = |table: &str| table.matches("--queue-bypass").count() == 1;
     wait("the host to enforce", || is_confirmed(&hosts.run("web", "iptables -w -t security -S").1) && !is_open());
     wait("a checkpoint", || deployment.path("web/checkpoint").exists());
     deployment.stop("web");
-    assert!(is_open(), "a stopped agent passes everything");
+    assert!(!is_open(), "stopping the agent has opened its host");
+    hosts.restore(&deployment, "web");
+    assert!(is_open(), "a restored host passes everything");
 
     // A broker would repair the rules.
     deployment.kill_broker(0);
@@ -297,12 +312,13 @@ fn a_gateway_and_an_agent_report_every_damaged_file_and_the_host_stays_closed() 
         },
         is_ready: &|output| output.contains("agent started"),
         stop: Signal::TERM,
+        after_stop: &|| hosts.restore(&deployment, "web"),
     };
     agent.damage_each(&agent.files("rules"), &|| assert!(!is_open(), "the host has stopped enforcing"));
 
     let state = fs::read_to_string(deployment.path("web/state.json")).expect("the agent's state");
     fs::write(deployment.path("web/state.json"), state.replacen("anchors", "anchorz", 1)).expect("the file is written");
-    assert!(is_open(), "a stopped agent passes everything");
+    assert!(is_open(), "a restored host passes everything");
     assert!(!(agent.command)().output().expect("the agent runs").status.success());
     assert!(!is_open(), "a file that is still JSON has left the host open");
     fs::write(deployment.path("web/state.json"), state).expect("the file is written");

@@ -103,7 +103,10 @@ fn overhead(tools: &[std::path::PathBuf; 2]) -> anyhow::Result<(f64, f64)> {
         );
         added.push(with - without);
         costs.push(client.max(server));
-        HOSTS.into_iter().for_each(|name| deployment.stop(name));
+        for name in HOSTS {
+            deployment.stop(name);
+            hosts.restore(&deployment, name);
+        }
     }
     Ok((median(&added), median(&costs)))
 }

@@ -46,9 +46,9 @@ pub enum Command {
     Run(File),
     /// Check an agent's configuration file
     Check(File),
-    /// Allow all connections on a host whose agent has crashed (as root)
+    /// Allow all connections on a host whose agent is stopped (as root)
     Restore(File),
-    /// Started by `run`: enforces the last rules if the agent dies
+    /// Started by `run`: enforces the last rules if the agent stops or dies
     #[command(hide = true)]
     Standby(File),
     /// Set the mode of a host, a site or a policy
@@ -134,7 +134,7 @@ pub(crate) async fn other(command: Command, global: &Global) -> anyhow::Result<E
             output::line("the configuration is valid")?;
         }
         Command::Restore(file) => {
-            agent::restore(&Config::load(&file.config)?)?;
+            agent::restore(Config::load(&file.config)?.state())?;
             output::line("all connections pass until the agent starts again")?;
         }
         Command::Standby(file) => agent::standby(&file.config)?,

@@ -176,7 +176,7 @@ fn programs_are_observed_simulated_and_then_allowed_or_denied_by_what_they_are()
         (&*format!("kind: Software, name: postgres{rest}, users: [x]"), "no longer matches"),
         ("kind: Software, name: x, addresses: [10.0.1.10]", "write `hosts: [app]`"),
         ("kind: Software, name: x, hosts: [ap]", "no agent has that name"),
-        ("kind: Policy, name: x, deny: {software: [billing], tcp: [20-25]}", "no effect on 22/tcp"),
+        ("kind: Policy, name: x, deny: {software: [billing], udp: [50-55]}", "no effect on 53/udp"),
     ] {
         std::fs::write("/mnt/draft.yaml", format!("{{{object}}}")).expect("a file");
         let output = said(&site.deployment.run(&["apply", "--dry-run", "-f", "/mnt/draft.yaml"]));
@@ -201,7 +201,8 @@ fn programs_are_observed_simulated_and_then_allowed_or_denied_by_what_they_are()
     assert!(site.passes("app", &format!("{CLIENT} fd00::20 80")) && site.is_refused("app", "/mnt/copy fd00::20 80"));
     assert!(!site.passes("app", "curl -sS 10.0.1.20") && site.is_refused("app", "/mnt/copy 10.0.1.30 5432"));
     assert!(site.is_refused("app", &format!("{NOBODY} {to_web}")), "the suggestion names the user");
-    assert!(site.passes("old", "curl -sS 10.0.1.20:22"), "essential ports always pass");
+    assert!(site.passes("old", "curl -sS 10.0.1.20:22"), "essential ports need no allow rule");
+    site.record("flow.passed", &[("/from/address", "10.0.1.99"), ("/port", "22"), ("/verdict", "allowed")]);
 
     // Short-lived processes. The server counts every first packet that reaches it.
     let count = "table ip count { chain seen { type filter hook prerouting priority raw; tcp dport 80 tcp flags syn counter; }; }";
@@ -245,6 +246,10 @@ fn programs_are_observed_simulated_and_then_allowed_or_denied_by_what_they_are()
     assert!(kept.try_wait().expect("a status").is_none());
     kept.kill().and_then(|()| kept.wait()).expect("it runs");
 
+    site.apply("{kind: Policy, name: no-ssh, deny: {software: [old], tcp: [22]}}");
+    wait("the deny of an essential port", || !site.passes("old", "curl -sS 10.0.1.20:22"));
+    site.record("flow.denied", &[("/from/address", "10.0.1.99"), ("/port", "22")]);
+
     sh(&format!("echo '# changed' >>{CLIENT}"));
     assert!(site.is_refused("app", &to_web));
     site.record("agent.alert", &[("/alert", "modified_program"), ("/program/path", CLIENT), ("/agent_name", "app")]);
@@ -274,7 +279,8 @@ fn an_enforcement_rolls_back_without_a_broker_and_outlives_its_agent_once_confir
     site.mode("mode enforce --policy billing-web");
     site.mode("confirm --policy billing-web");
     let rules = |host: &str| site.hosts.run(host, "iptables -t security -S").1;
-    wait("the confirmation", || !rules("web").contains("bypass") && site.is_refused("app", copy));
+    // Only ssh keeps its bypass.
+    wait("the confirmation", || rules("web").matches("--queue-bypass").count() == 1 && site.is_refused("app", copy));
     wait("the permitted program", || site.passes("app", &to_web));
     assert!(site.passes("app", "/mnt/copy 10.0.1.99 80") && !site.passes("old", &to_web));
 
@@ -291,7 +297,7 @@ fn an_enforcement_rolls_back_without_a_broker_and_outlives_its_agent_once_confir
     site.record("agent.alert", &[("/alert", "died"), ("/agent_name", "web")]);
     site.record("flow.denied", &[("/from/address", "fd00::99")]);
 
-    // A reloaded firewall is repaired, and a stopped agent leaves nothing behind.
+    // A reloaded firewall is repaired.
     assert!(site.hosts.run("web", "nft flush ruleset").0);
     site.record("agent.alert", &[("/alert", "rules_removed")]);
     assert!(!site.passes("old", &to_web));
@@ -299,10 +305,8 @@ fn an_enforcement_rolls_back_without_a_broker_and_outlives_its_agent_once_confir
         site.deployment.signal("web", Signal::STOP);
         wait("the standby to replace a frozen agent", || site.passes("app", &to_web));
         site.deployment.kill("web");
-        let restore =
-            site.deployment.command(&["agent", "restore", "--config", text(&site.deployment.path("web.toml"))]);
-        let restored = site.hosts.command("web", "web").arg(restore.get_program()).args(restore.get_args()).output();
-        assert!(restored.expect("it runs").status.success() && site.passes("old", &to_web));
+        site.hosts.restore(&site.deployment, "web");
+        assert!(site.passes("old", &to_web));
         // Stored rules need no broker.
         sh("ip link set web-1 down");
         site.hosts.start_agent(&mut site.deployment, "web");
@@ -319,7 +323,13 @@ fn an_enforcement_rolls_back_without_a_broker_and_outlives_its_agent_once_confir
         assert!(std::fs::read_to_string(site.deployment.path("app.log")).expect("a log").contains("cannot use eBPF"));
         assert!(site.passes("app", &to_web) && site.is_refused("app", copy));
     }
+
+    // A stopped agent's rules stay in force, and `restore` leaves nothing behind.
     site.deployment.stop("web");
+    let log = site.deployment.path("web.log");
+    wait("the standby", || std::fs::read_to_string(&log).is_ok_and(|log| log.contains("enforcing its last rules")));
+    assert!(!site.passes("old", &to_web) && site.passes("old", "curl -sS 10.0.1.20:22"));
+    site.hosts.restore(&site.deployment, "web");
     assert!(
         site.passes("old", &to_web)
             && !site.hosts.run("web", "iptables -t security -S; ip6tables -t security -S").1.contains("SELVEDGE")

@@ -1,7 +1,7 @@
 //! What a change of software identities, or of policies about them, does that its author may not expect.
 
 use selvedge_domain::State;
-use selvedge_domain::agent::Identities;
+use selvedge_domain::agent::{Identities, is_network_service};
 use selvedge_domain::rows::{Agent, Inventory, Site, Software, Transport};
 use selvedge_domain::segment::{parse_network, parse_ports, transport_name};
 use selvedge_domain::spec::{self, Object};
@@ -75,7 +75,10 @@ fn essential(policy: &spec::Policy, hosts: &[Host]) -> Option<String> {
         let passed = inventory.essentials.iter().find(|essential| {
             let named = if essential.transport() == Transport::Tcp { &rule.tcp } else { &rule.udp };
             let mut named = named.iter().filter_map(|text| parse_ports(text).ok());
-            named.any(|(first, last)| (first.into()..=last.into()).contains(&essential.first))
+            u16::try_from(essential.first).is_ok_and(|port| {
+                is_network_service(essential.transport(), port)
+                    && named.any(|(first, last)| (first..=last).contains(&port))
+            })
         })?;
         let port = format!("{}/{}", passed.first, transport_name(passed.transport()));
         Some(format!("has no effect on {port} where that is one of the agent's `essentials`, as on `{name}`"))
