@@ -13,33 +13,11 @@ pub(super) struct Text {
     pub text: String,
 }
 
-/// Files that were read, and entries that were skipped although the user may have meant them.
+/// Files that were read, and configuration files in a directory that were not.
 #[derive(Default)]
 pub(super) struct Found {
     pub texts: Vec<Text>,
-    pub skipped: Vec<Skipped>,
-}
-
-/// A skipped entry of a directory.
-#[derive(Debug, PartialEq, Eq)]
-pub enum Skipped {
-    /// A subdirectory.
-    Directory(PathBuf),
-    /// A file whose extension has capital letters, such as `*.YAML`.
-    Case(PathBuf),
-}
-
-impl std::fmt::Display for Skipped {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Directory(path) => {
-                write!(f, "skipped directory `{}`: use `--recursive` to include it", path.display())
-            }
-            Self::Case(path) => {
-                write!(f, "skipped `{}`: only `*.yaml` and `*.yml` in lower case are read", path.display())
-            }
-        }
-    }
+    pub skipped: Vec<PathBuf>,
 }
 
 /// Reads a file, standard input (`-`), or the `*.yaml` and `*.yml` files of a directory in the order of their names.
@@ -49,9 +27,8 @@ pub(super) fn read(path: &Path, recursive: bool, left: &mut u64) -> Result<Found
         found.texts.push(text(path, std::io::stdin().lock(), left)?);
     } else if path.is_dir() {
         directory(path, recursive, left, &mut found)?;
-        if found.texts.is_empty() {
-            let skipped = found.skipped.iter().map(|skipped| format!("\n{skipped}")).collect();
-            return Err(Error::Empty(path.to_owned(), skipped));
+        if found.texts.is_empty() && found.skipped.is_empty() {
+            return Err(Error::Empty(path.to_owned()));
         }
     } else {
         found.texts.push(file(path, left)?);
@@ -60,48 +37,58 @@ pub(super) fn read(path: &Path, recursive: bool, left: &mut u64) -> Result<Found
 }
 
 fn directory(path: &Path, recursive: bool, left: &mut u64, found: &mut Found) -> Result<(), Error> {
-    let failed = |source| Error::Read { path: path.to_owned(), source };
-    let mut entries = Vec::new();
-    for entry in std::fs::read_dir(path).map_err(failed)? {
-        entries.push(entry.map_err(failed)?.path());
-    }
-    entries.sort();
-    for entry in entries {
-        let name = entry.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let extension = entry.extension().unwrap_or_default().to_string_lossy().into_owned();
-        // Files that Emacs and macOS leave beside the edited one.
-        if name.starts_with(".#") || name.starts_with("._") {
-            continue;
-        }
-        if entry.is_dir() {
-            match recursive {
-                // Such as `.git`, and the copies that Kubernetes keeps beside mounted files.
-                _ if name.starts_with('.') => {}
-                true => directory(&entry, recursive, left, found)?,
-                false if has_yaml(&entry) => found.skipped.push(Skipped::Directory(entry)),
-                false => {}
-            }
+    for entry in entries(path)? {
+        let extension = extension(&entry);
+        if entry.is_dir() && recursive {
+            directory(&entry, recursive, left, found)?;
+        } else if entry.is_dir() {
+            find_yaml(&entry, &mut found.skipped);
         } else if is_yaml(&extension) {
             found.texts.push(file(&entry, left)?);
         } else if is_yaml(&extension.to_lowercase()) {
-            found.skipped.push(Skipped::Case(entry));
+            found.skipped.push(entry);
         }
     }
     Ok(())
+}
+
+/// The entries of a directory that may be configuration, in the order of their names.
+fn entries(path: &Path) -> Result<Vec<PathBuf>, Error> {
+    let failed = |source| Error::Read { path: path.to_owned(), source };
+    let mut entries = Vec::new();
+    for entry in std::fs::read_dir(path).map_err(failed)? {
+        let entry = entry.map_err(failed)?;
+        let (name, path) = (entry.file_name().to_string_lossy().into_owned(), entry.path());
+        // Such as `.git`, and the copies that Kubernetes keeps beside mounted files.
+        let is_hidden_directory = name.starts_with('.') && path.is_dir();
+        // Emacs and macOS leave these beside the edited file.
+        let is_left_over = name.starts_with(".#") || name.starts_with("._");
+        if !is_hidden_directory && !is_left_over {
+            entries.push(path);
+        }
+    }
+    entries.sort();
+    Ok(entries)
+}
+
+fn extension(path: &Path) -> String {
+    path.extension().unwrap_or_default().to_string_lossy().into_owned()
 }
 
 fn is_yaml(extension: &str) -> bool {
     extension == "yaml" || extension == "yml"
 }
 
-/// Returns true if a directory contains a YAML file at any depth. Does not follow links to directories, and ignores
-/// directories that it cannot read.
-fn has_yaml(path: &Path) -> bool {
-    let mut entries = std::fs::read_dir(path).into_iter().flatten().flatten();
-    entries.any(|entry| match entry.file_type() {
-        Ok(kind) if kind.is_dir() => has_yaml(&entry.path()),
-        _ => is_yaml(&entry.path().extension().unwrap_or_default().to_string_lossy().to_lowercase()),
-    })
+/// Adds the YAML files at any depth. Does not follow links to directories, and ignores directories that it cannot read,
+/// such as `lost+found`.
+fn find_yaml(path: &Path, found: &mut Vec<PathBuf>) {
+    for entry in entries(path).unwrap_or_default() {
+        if entry.is_dir() && !entry.is_symlink() {
+            find_yaml(&entry, found);
+        } else if is_yaml(&extension(&entry).to_lowercase()) {
+            found.push(entry);
+        }
+    }
 }
 
 pub(super) fn file(path: &Path, left: &mut u64) -> Result<Text, Error> {
@@ -151,8 +138,7 @@ mod tests {
         let mut left = super::super::BYTES_MAX;
         let found = read(dir.path(), false, &mut left).unwrap();
         assert_eq!(names(&found), ["a.yml", "b.yaml"]);
-        let (case, sub) = (dir.path().join("D.YAML"), dir.path().join("sub"));
-        assert_eq!(found.skipped, [Skipped::Case(case), Skipped::Directory(sub)]);
+        assert_eq!(found.skipped, ["D.YAML", "sub/c.yaml"].map(|name| dir.path().join(name)));
         assert_eq!(names(&read(dir.path(), true, &mut left).unwrap()), ["a.yml", "b.yaml", "c.yaml"]);
     }
 }

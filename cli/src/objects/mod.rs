@@ -3,7 +3,7 @@
 mod files;
 mod schema;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
@@ -13,7 +13,6 @@ use selvedge_domain::logo::{LOGO_BYTES_MAX, Logo};
 use selvedge_domain::spec::{Key, Kind, Object};
 use selvedge_proto::text_file;
 
-pub use files::Skipped;
 pub use schema::json_schema;
 pub use selvedge_domain::document::{json, kind, yaml};
 
@@ -33,8 +32,14 @@ pub enum Error {
         source: std::io::Error,
     },
     /// A directory without configuration files.
-    #[error("no `*.yaml` or `*.yml` files in `{0}`{1}")]
-    Empty(PathBuf, String),
+    #[error("no `*.yaml` or `*.yml` files in `{0}`")]
+    Empty(PathBuf),
+    /// A configuration file in a directory would not be read.
+    #[error(
+        "`{0}` would be skipped: subdirectories need `--recursive`, and extensions must be in lower case; to leave it \
+         out, move it or name the other files"
+    )]
+    Skipped(PathBuf),
     /// The files exceed [`BYTES_MAX`].
     #[error("`{0}` exceeds the limit of {limit} bytes for all files together", limit = BYTES_MAX)]
     TooLarge(String),
@@ -58,8 +63,6 @@ pub enum Error {
 pub struct Contents {
     /// Objects, in the order of the files.
     pub objects: Vec<Object>,
-    /// Skipped entries of directories.
-    pub skipped: Vec<Skipped>,
     /// Position of each object, by lower-case name.
     places: BTreeMap<Key, Place>,
 }
@@ -81,11 +84,13 @@ impl Contents {
 /// Reads files, the `*.yaml` and `*.yml` files of directories in the order of their names, and standard input (`-`).
 pub fn read(paths: &[PathBuf], recursive: bool) -> Result<Contents, Error> {
     let (mut contents, mut left) = (Contents::default(), BYTES_MAX);
-    let Contents { objects, skipped, places } = &mut contents;
+    let Contents { objects, places } = &mut contents;
+    let (mut skipped, mut read) = (Vec::new(), BTreeSet::new());
     for path in paths {
         let found = files::read(path, recursive, &mut left)?;
         skipped.extend(found.skipped);
         for file in found.texts {
+            read.extend(Path::new(&file.name).canonicalize().ok());
             for (place, object) in parse(&file.name, &file.text, &|how, which| elsewhere(&file.name, how, which))? {
                 let key = object.key();
                 let folded = Key { kind: key.kind, name: key.name.to_lowercase() };
@@ -97,7 +102,11 @@ pub fn read(paths: &[PathBuf], recursive: bool) -> Result<Contents, Error> {
             }
         }
     }
-    Ok(contents)
+    // Another argument may have named it.
+    match skipped.into_iter().find(|path| !path.canonicalize().is_ok_and(|path| read.contains(&path))) {
+        Some(path) => Err(Error::Skipped(path)),
+        None => Ok(contents),
+    }
 }
 
 /// Reads a text file, whichever way it was saved. `left` is what remains of [`BYTES_MAX`].
@@ -159,6 +168,21 @@ mod tests {
         assert!(error.contains("b.yml:1") && error.contains("a.yaml:1"), "{error}");
         std::fs::write(dir.path().join("a.yaml"), " ".repeat(usize::try_from(BYTES_MAX).unwrap() + 1)).unwrap();
         assert!(matches!(read(&[dir.path().to_owned()], false), Err(Error::TooLarge(_))));
+    }
+
+    #[test]
+    fn a_directory_is_refused_while_a_file_in_it_would_be_skipped() {
+        let dir = tempfile::tempdir().unwrap();
+        let (top, sub) = (dir.path().to_owned(), dir.path().join("denies"));
+        std::fs::create_dir(&sub).unwrap();
+        std::fs::write(top.join("a.yaml"), "kind: Zone\nname: a\n").unwrap();
+        std::fs::write(sub.join("b.yaml"), "kind: Zone\nname: b\n").unwrap();
+        let count = |paths: &[PathBuf], recursive| read(paths, recursive).map(|contents| contents.objects.len());
+        let paths = [top.clone(), sub.clone()];
+        assert!(matches!(count(&paths[..1], false), Err(Error::Skipped(path)) if path == sub.join("b.yaml")));
+        assert_eq!((count(&paths[..1], true).unwrap(), count(&paths, false).unwrap()), (2, 2));
+        std::fs::write(top.join("C.YAML"), "kind: Zone\nname: c\n").unwrap();
+        assert!(matches!(count(&paths[..1], true), Err(Error::Skipped(_))));
     }
 
     #[test]

@@ -127,11 +127,9 @@ pub(crate) fn kind(text: &str) -> Result<Kind, String> {
     }
 }
 
-/// Reads files and reports skipped ones on standard error.
+/// Reads the files that the arguments name.
 pub(crate) fn read(files: &Files) -> anyhow::Result<Contents> {
-    let contents = objects::read(&files.files, files.recursive)?;
-    contents.skipped.iter().for_each(warn);
-    Ok(contents)
+    Ok(objects::read(&files.files, files.recursive)?)
 }
 
 /// Reports on standard error a name in a policy that does not resolve.
@@ -186,14 +184,10 @@ fn warn_about(answer: &ApplyAnswer) {
 pub(crate) async fn apply(args: Apply, global: &Global) -> anyhow::Result<ExitCode> {
     let contents = read(&args.files)?;
     let objects = &contents.objects;
-    if args.prune && !args.confirm_deletes {
-        let doubt = match (objects.is_empty(), contents.skipped.is_empty()) {
-            (true, _) => "the files contain no objects, so `--prune` would delete everything",
-            (_, false) if !args.dry_run => "some files were skipped, so `--prune` would delete the objects in them",
-            _ => "",
-        };
-        anyhow::ensure!(doubt.is_empty(), "{doubt}; to do it anyway, add `--confirm-deletes`");
-    }
+    anyhow::ensure!(
+        !args.prune || args.confirm_deletes || !objects.is_empty(),
+        "the files contain no objects, so `--prune` would delete everything; to do it anyway, add `--confirm-deletes`"
+    );
     let client = crate::command::client(global)?;
     if !bulk::fits(objects)? {
         return apply_parts(&client, &contents, &args).await;
