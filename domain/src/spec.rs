@@ -616,4 +616,9 @@ pub struct Policy {
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(string, tag = "41")]
     pub delegated_to: String,
+    /// Users, groups, workloads, posture checks and attributes that the policy denies, but that do not exist yet. Other
+    /// unknown names in a restriction are refused.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[prost(string, repeated, tag = "45")]
+    pub waits_for: Vec<String>,
 }

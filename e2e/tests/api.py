@@ -100,7 +100,7 @@ def succeed():
     for voters in (3, 0):
         call("PUT /cluster/autopilot", {"voters": voters})
     objects = call("GET /objects")["objects"]
-    denial = {"Policy": {"name": "nobody", "deny": {"groups": ["sales", "salse"]}}}
+    denial = {"Policy": {"name": "nobody", "deny": {"groups": ["sales", "salse"]}, "waits_for": ["salse"]}}
     call("POST /apply", {"objects": [*objects, denial]})
     call("POST /simulate", {"change": {"objects": [denial]}, "since_ms": 0})
     real = schema["/api/v1/apply"]["POST"].Case(body={"objects": [{"Zone": {"name": "other"}}]})

@@ -38,7 +38,7 @@ EXAMPLES = """
 {kind: Policy, name: p, deny: {unless: {platform: [Linux], network: [10.0.0.0/8], attributes: {department: [a, 1]}}}}
 {kind: Policy, name: p, deny: {when: {hours: {from: "8:00", to: "18:30", zone: Europe/Berlin, days: [Monday]}}}}
 {kind: Policy, name: p, allow: {software: [web], to: [web], tcp: [5432]}}
-{kind: Policy, name: p, deny: {users: [ann]}, tests: [{groups: [sales], to: "wiki.internal:80", allowed: false}]}
+{kind: Policy, name: p, deny: {users: [ann]}, waits_for: [ann], tests: [{groups: [sales], to: "wiki.internal:80", allowed: false}]}
 {kind: Receiver, name: r, address: "127.0.0.1:9", protocol: hec, token: {env: SECRET}, hec: {index: main}}
 {kind: Receiver, name: r, address: "127.0.0.1:9", protocol: https, format: slack, path: /x, filter: {verdicts: [denied]}}
 {kind: Receiver, name: r, address: "127.0.0.1:9", protocol: kafka, topic: t, format: lss, lss: {audit: x}}

@@ -7,16 +7,19 @@ mod country;
 mod join_rule;
 mod policy;
 mod posture;
+mod restriction;
 
 use std::net::IpAddr;
 
 use ipnet::IpNet;
 
 pub use join_rule::STANDARD_CLAIMS;
+pub use restriction::{NameKind, declared_attributes, is_known_attribute, never_evaluated, unknown_names, waits_for};
 
-use crate::command::ApplyPut;
+use crate::command::{Apply, ApplyPut, CompiledPolicy, PolicyReference};
 use crate::name::{Host, check_object};
-use crate::spec::{Directory, Object, Receiver, Segment, Software};
+use crate::spec::{Directory, Key, Kind, Object, Policy, Receiver, Segment, Software};
+use crate::{State, residency, rows};
 
 /// The first mistake in an object, with its correction.
 pub fn of(put: &ApplyPut) -> Option<String> {
@@ -32,6 +35,41 @@ pub fn of(put: &ApplyPut) -> Option<String> {
         _ => return None,
     };
     checked.err().map(|why| format!("{kind} `{}`: {why}", object.key().name))
+}
+
+/// The stored objects that would be refused if they were new, and why. Missing users, groups, workloads and posture checks
+/// are left to [`crate::policy::unresolved`] and [`crate::policy::profiles`].
+pub fn stored(state: &State) -> Vec<(Key, String)> {
+    let segments = state.rows::<rows::Segment>().filter(|row| !row.preferred_regions.is_empty());
+    let objects = segments
+        .map(|row| Object::Segment(row.spec(state)))
+        .chain(state.rows::<rows::JoinRule>().map(|row| Object::JoinRule(row.spec.into())))
+        .chain(state.rows::<rows::Posture>().map(|row| Object::Posture(row.profile.into())))
+        .chain(state.rows::<rows::Software>().map(|row| Object::Software(row.spec.into())))
+        .chain(state.rows::<rows::Directory>().filter_map(|row| row.login).map(Object::Directory))
+        .chain(state.rows::<rows::Receiver>().map(|row| Object::Receiver(row.spec().into())));
+    let mut found =
+        Vec::from_iter(objects.filter_map(|object| Some((object.key(), of(&ApplyPut::new(object, None))?))));
+    found.extend(state.rows().filter_map(|row| stored_policy(state, row)));
+    found.extend(residency::portals_without_region(state, &Apply::default()));
+    found
+}
+
+fn stored_policy(state: &State, row: rows::Policy) -> Option<(Key, String)> {
+    let key = Key { kind: Kind::Policy, name: row.name.clone() };
+    let mut unknown = restriction::unknown_in_conditions(state, &row.template).into_iter();
+    let attribute = unknown
+        .find(|(kind, _)| *kind == NameKind::Attribute)
+        .map(|(_, name)| format!("policy `{}`: no user has the attribute `{name}`, so it restricts nobody", row.name));
+    let reference = |own: &rows::Reference| {
+        let name = if own.holder_kind().is_some() { own.name.clone() } else { crate::policy::name_now(state, own) };
+        PolicyReference { kind: own.kind.clone(), name }
+    };
+    let compiled =
+        CompiledPolicy { references: row.references.iter().map(reference).collect(), template: row.template };
+    let written = Policy { name: row.name, allow: row.allow, deny: row.deny, tests: row.tests, ..Policy::default() };
+    let put = ApplyPut::new(Object::Policy(written), Some(compiled));
+    Some((key, of(&put).or_else(|| never_evaluated(state, &put, &[])).or(attribute)?))
 }
 
 /// A warning about a network that is written like one machine's address: it covers more than its author may have meant.

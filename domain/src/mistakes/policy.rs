@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use ipnet::IpNet;
 use serde_json::Value;
 
-use super::{country, without_padding};
+use super::{country, restriction, without_padding};
 use crate::command::CompiledPolicy;
 use crate::id::Id;
 use crate::name::Host;
@@ -171,6 +171,7 @@ fn ordered(read: &Value, literal: &Value) -> Result<(), String> {
 
 fn text(fact: &str, value: &str) -> Result<(), String> {
     match fact {
+        "account" => restriction::account(value),
         "observed.country" => country::check(value),
         "observed.transport" | "transport" => one_of("transport", value, &["tcp", "udp"]),
         "observed.client_type" => one_of("client_type", value, &CLIENT_TYPES),

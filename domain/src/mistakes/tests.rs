@@ -69,6 +69,7 @@ fn cedar_cannot_compare_a_fact_with_what_it_never_is() {
             (r#"context.observed.host == "*.internal""#, "patterns with `like`"),
             (r#"context.observed.host like "*.Internal""#, "no host is like `*.Internal`"),
             (r#"context.observed.host like "*.internal""#, ""),
+            (r#"context has account && context.account == "adm*""#, "not one account"),
             ("context.observed.port == 80800", "1 to 65535"),
             ("context.clock.weekday == 0", "1 (Monday) to 7"),
             ("context.clock.hour < 1800", "0 to 23"),

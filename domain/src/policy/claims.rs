@@ -54,7 +54,8 @@ pub(crate) fn withdrawn(before: &User, after: &User) -> Vec<String> {
     pushed_names(&old).filter(is_gone).cloned().collect()
 }
 
-fn pushed_names(attributes: &Value) -> impl Iterator<Item = &String> {
+/// Names of the pushed attributes that policies can read.
+pub(crate) fn pushed_names(attributes: &Value) -> impl Iterator<Item = &String> {
     let fields = attributes.as_object().into_iter().chain(attributes[ENTERPRISE].as_object());
     fields.flat_map(|fields| fields.keys()).filter(|name| !name.starts_with("urn:"))
 }

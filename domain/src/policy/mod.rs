@@ -73,7 +73,7 @@ pub use accounts::{
 };
 pub use audience::{Audience, Edits};
 pub use claims::group_names;
-pub(crate) use claims::{GROUPS, withdrawn};
+pub(crate) use claims::{GROUPS, pushed_names, withdrawn};
 pub(crate) use clock::DAYS;
 pub use compile::{Error, compile, expand};
 pub use context::{Approval, Attested, CLIENT_TYPES, Claimed, Context, ELSEWHERE, PLATFORMS};
@@ -88,7 +88,7 @@ pub use explain::{
 pub use fact::Fact;
 pub(crate) use index::is_about_accounts;
 pub use index::{Broken, PolicyIndex};
-pub(crate) use names::{Effects, names_in, resolve, without_names};
+pub(crate) use names::{Effects, each_restricting, names_in, resolve, without_names};
 pub use names::{is_there, mistaken, name_now, names_now, profiles, rule_now, text_now, unresolved};
 pub use other_routes::other_routes;
 pub use publishing::keep_tests;
@@ -100,7 +100,7 @@ pub use schema::{DEREFERENCES_MAX, SCHEMA};
 pub(crate) use short::seconds as parse_seconds;
 pub use step_up::{StepUp, step_up};
 pub use talk::{Talk, TalkPolicies, is_about_talk};
-pub(crate) use template::context_path;
+pub(crate) use template::{context_path, profiles_in, when_conjuncts};
 pub(crate) use watched::is_near_restriction;
 pub use watched::{Closure, WatchedName, closures};
 

@@ -247,25 +247,35 @@ impl<'a> Effects<'a> {
 /// The entities that may gain access if `forbid` takes access away, and those that may if `permit` did.
 fn by_effect(policy: &Value) -> [BTreeSet<String>; 2] {
     ["forbid", "permit"].map(|effect| {
-        let is_forbid = policy["effect"] == effect;
         let mut admitted = BTreeSet::new();
-        for part in ["principal", "resource"] {
-            scan(&policy[part], Some(is_forbid), &mut admitted);
-        }
-        for clause in policy["conditions"].as_array().into_iter().flatten() {
-            scan(&clause["body"], Some(is_forbid != (clause["kind"] == "unless")), &mut admitted);
-        }
+        each_admitted(policy, effect, &mut |part| admitted.extend(part["id"].as_str().map(str::to_owned)));
         admitted
     })
 }
 
+/// Visits each part of a policy that may take access away from what matches it.
+pub(crate) fn each_restricting(policy: &Value, visit: &mut impl FnMut(&Value)) {
+    each_admitted(policy, "permit", visit);
+}
+
+/// Visits each part that may give access to what matches it, supposing that `effect` takes access away.
+fn each_admitted(policy: &Value, effect: &str, visit: &mut impl FnMut(&Value)) {
+    let is_forbid = policy["effect"] == effect;
+    for part in ["principal", "resource"] {
+        scan(&policy[part], Some(is_forbid), visit);
+    }
+    for clause in policy["conditions"].as_array().into_iter().flatten() {
+        scan(&clause["body"], Some(is_forbid != (clause["kind"] == "unless")), visit);
+    }
+}
+
 /// `excludes` is true if an entity at this position loses access, false if it gains access, and none if it may do
 /// either.
-fn scan(value: &Value, excludes: Option<bool>, admitted: &mut BTreeSet<String>) {
+fn scan(value: &Value, excludes: Option<bool>, visit: &mut impl FnMut(&Value)) {
     match value {
         Value::Object(fields) => {
             if excludes != Some(true) {
-                admitted.extend(fields.get("id").and_then(Value::as_str).map(str::to_owned));
+                visit(value);
             }
             for (key, field) in fields {
                 let within = match key.as_str() {
@@ -276,10 +286,10 @@ fn scan(value: &Value, excludes: Option<bool>, admitted: &mut BTreeSet<String>) 
                     "if" => None,
                     _ => excludes,
                 };
-                scan(field, within, admitted);
+                scan(field, within, visit);
             }
         }
-        Value::Array(items) => items.iter().for_each(|item| scan(item, excludes, admitted)),
+        Value::Array(items) => items.iter().for_each(|item| scan(item, excludes, visit)),
         _ => {}
     }
 }

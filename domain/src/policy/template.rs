@@ -121,6 +121,12 @@ pub(super) fn conjuncts(body: &Value) -> Vec<&Value> {
     }
 }
 
+/// The conditions that the `when` clauses of a policy all require.
+pub(crate) fn when_conjuncts(policy: &Value) -> impl Iterator<Item = &Value> {
+    let clauses = policy["conditions"].as_array().into_iter().flatten();
+    clauses.filter(|clause| clause["kind"] == "when").flat_map(|clause| conjuncts(&clause["body"]))
+}
+
 /// Which time-dependent values a policy reads.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Times {
@@ -251,7 +257,7 @@ pub(super) fn unknown_tag(expression: &Value) -> Option<String> {
 }
 
 /// Names of the posture profiles that an expression asks for.
-pub(super) fn profiles_in(expression: &Value, names: &mut BTreeSet<String>) {
+pub(crate) fn profiles_in(expression: &Value, names: &mut BTreeSet<String>) {
     asked_of("posture", expression, names);
 }
 

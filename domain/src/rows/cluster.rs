@@ -154,7 +154,7 @@ pub struct Region {
     /// Degrees east.
     #[prost(double, tag = "4")]
     pub longitude: f64,
-    /// See [`State::may_copy_audit`](crate::State::may_copy_audit).
+    /// See [`CopyRules`](crate::residency::CopyRules).
     #[prost(string, tag = "5")]
     pub audit_boundary: String,
 }

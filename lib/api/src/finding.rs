@@ -99,6 +99,7 @@ kinds! {
     MachineNotReady = "machine_not_ready", Machine, Masked;
     NameUnsettled = "name_unsettled", Cluster, Visible;
     NoLeader = "no_leader", Cluster, Visible;
+    ObjectInvalid = "object_invalid", Policy, Visible;
     PhonesUnserved = "phones_unserved", Portal, Visible;
     PolicyTestFails = "policy_test_fails", Policy, Visible;
     PolicyUnresolved = "policy_unresolved", Policy, Visible;

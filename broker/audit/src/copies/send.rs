@@ -1,12 +1,15 @@
 //! Sends this broker's journal to another broker as it grows.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use selvedge_broker_core::routing::Routing;
 use selvedge_cluster::{Cluster, transfer_time};
-use selvedge_domain::State;
+use selvedge_domain::residency::CopyRules;
 use selvedge_domain::rows::Broker;
+use selvedge_domain::{State, policy};
 use selvedge_proto::relay::copies_client::CopiesClient;
 use selvedge_proto::relay::{HeldRequest, StoreRequest};
 use selvedge_storage::audit::{Reader, StreamId};
@@ -29,8 +32,8 @@ const FULL_PAUSE: Duration = Duration::from_secs(600);
 const LAST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Copies the journal to another broker until `stop`, and then its end.
-pub async fn run(cluster: Cluster, log: Log, routing: std::sync::Arc<Routing>, stop: CancellationToken) {
-    let mut sender = Sender { cluster, log, routing, full: BTreeMap::new() };
+pub async fn run(cluster: Cluster, log: Log, routing: Arc<Routing>, stop: CancellationToken) {
+    let mut sender = Sender { cluster, log, routing, full: BTreeMap::new(), rules: Mutex::new(None) };
     loop {
         if let Some(holder) = sender.holder() {
             tokio::select! {
@@ -62,9 +65,11 @@ pub async fn run(cluster: Cluster, log: Log, routing: std::sync::Arc<Routing>, s
 struct Sender {
     cluster: Cluster,
     log: Log,
-    routing: std::sync::Arc<Routing>,
+    routing: Arc<Routing>,
     /// Brokers that could not store a copy, and until when that counts.
     full: BTreeMap<u64, Instant>,
+    /// With their policy revision. Reading them for every batch would scan all applications.
+    rules: Mutex<Option<(u64, CopyRules)>>,
 }
 
 impl Sender {
@@ -72,7 +77,7 @@ impl Sender {
     fn holder(&self) -> Option<u64> {
         let (state, own) = (self.cluster.state(), self.cluster.node());
         let region = state.broker(own).map(|broker| broker.region);
-        let live = possible_holders(&state, own).filter(|broker| self.routing.alive(broker.node));
+        let live = self.possible_holders(&state).into_iter().filter(|broker| self.routing.alive(broker.node));
         let full = |broker: &Broker| self.full.get(&broker.node).filter(|until| Instant::now() < **until);
         let order =
             |broker: &Broker| (full(broker), Some(&broker.region) == region.as_ref(), broker.node.wrapping_sub(own));
@@ -81,7 +86,19 @@ impl Sender {
 
     /// Returns true if the cluster has no other broker that could ever keep a copy.
     fn is_alone(&self) -> bool {
-        possible_holders(&self.cluster.state(), self.cluster.node()).next().is_none()
+        self.possible_holders(&self.cluster.state()).is_empty()
+    }
+
+    /// The other brokers in the regions to which this one may copy its records.
+    fn possible_holders(&self, state: &State) -> Vec<Broker> {
+        let Some(own) = state.broker(self.cluster.node()) else { return Vec::new() };
+        let revision = policy::revision(state);
+        let mut cached = self.rules.lock();
+        cached.take_if(|(read_at, _)| *read_at != revision);
+        let (_, rules) = cached.get_or_insert_with(|| (revision, CopyRules::of(state)));
+        let may_hold =
+            |other: &Broker| other.node != own.node && !other.removed && rules.allow(&own.region, &other.region);
+        state.rows::<Broker>().filter(may_hold).collect()
     }
 
     async fn copy_to(&self, holder: u64) -> Result<std::convert::Infallible, Status> {
@@ -152,22 +169,15 @@ impl Sender {
     }
 
     async fn store(&self, holder: u64, request: StoreRequest) -> Result<(), Status> {
-        // A boundary may be set while a backlog is being sent.
-        if !possible_holders(&self.cluster.state(), self.cluster.node()).any(|row| row.node == holder) {
-            return Err(Status::unavailable("the holder was removed, or is outside the audit boundary"));
+        // A boundary or `regions` may be set while a backlog is being sent.
+        if !self.possible_holders(&self.cluster.state()).iter().any(|row| row.node == holder) {
+            return Err(Status::unavailable("the holder was removed, or its region may not have copies"));
         }
         let mut client = CopiesClient::new(self.cluster.bulk_channel(holder));
         let timeout = REQUEST_TIMEOUT + transfer_time(request.records.iter().map(Vec::len).sum());
         let stored = tokio::time::timeout(timeout, client.store(request)).await;
         stored.map_err(|_| Status::deadline_exceeded("no answer"))?.map(drop)
     }
-}
-
-/// The other brokers within a broker's audit boundary.
-fn possible_holders(state: &State, own: u64) -> impl Iterator<Item = Broker> {
-    let region = state.broker(own).map(|broker| broker.region);
-    let is_inside = move |it: &Broker| region.as_ref().is_some_and(|from| state.may_copy_audit(from, &it.region));
-    state.rows::<Broker>().filter(move |it| it.node != own && !it.removed && is_inside(it))
 }
 
 /// Asks a broker how far its copies of another one's streams reach: the number of the next record, by boot.

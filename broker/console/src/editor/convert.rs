@@ -47,7 +47,11 @@ impl ObjectForm {
             .map_err(|error| Mistake::at("name", crate::frame::plain(&error.to_string())))?;
         if self.kind == Kind::Policy {
             let rule: Option<Rule> = serde_json::from_value(json["rule"].take()).map_err(blame)?;
+            let waits_for = json["waits_for"].take();
             json = policy(&rule.unwrap_or_default(), values)?;
+            if !waits_for.is_null() {
+                json["waits_for"] = waits_for;
+            }
             if !values.one("expires").is_empty() {
                 json["expires"] = values.one("expires").into();
             }

@@ -290,7 +290,7 @@ const PORTAL_GROUP: Layout = &[section(
         ),
         optional("port", "Port", Whole, "Default: 443"),
         optional("login_life_s", "Sign-in lifetime", Whole, "In seconds. Default: 8 hours"),
-        optional("region", "Region", Name(Objects(Kind::Region)), "Where its portals decrypt traffic"),
+        optional("region", "Region", Name(Objects(Kind::Region)), "Required for applications with allowed regions"),
     ],
 )];
 
@@ -340,6 +340,7 @@ const POLICY: Layout = &[
         "Advanced",
         "",
         &[
+            optional("waits_for", "Waits for", Names(Groups), "Denied names that do not exist yet"),
             optional(
                 "rule.action",
                 "Traffic",

@@ -143,6 +143,7 @@ pub(crate) fn of_cluster(context: &JobsContext, state: &Applied, status: &Status
     let builds = builds::examine(context, state, status);
     findings.extend(builds.findings);
     findings.extend(policies(state));
+    findings.extend(invalid_objects(state));
     findings.extend(names::findings(state));
     findings.extend(selvedge_broker_scim::sync::health::findings(&context.scim, state));
     findings.extend(crate::updates::findings(state));
@@ -489,6 +490,15 @@ fn policies(state: &Applied) -> Vec<Finding> {
         Finding::new(FindingKind::PolicyUnresolved, Subject::Named(&policy), message, next)
     };
     names.into_iter().map(finding).collect()
+}
+
+/// Stored objects that would be refused if they were new.
+fn invalid_objects(state: &Applied) -> Vec<Finding> {
+    let finding = |(spec::Key { kind, name }, message): (spec::Key, String)| {
+        let next = format!("correct it, starting from `selvedge get {kind:?} \"{name}\" -o yaml`");
+        Finding::new(FindingKind::ObjectInvalid, Subject::Named(&format!("{kind:?}/{name}")), message, next)
+    };
+    selvedge_domain::mistakes::stored(state).into_iter().map(finding).collect()
 }
 
 /// Reports a log receiver that has not accepted this broker's records for a while, or that rejected some.

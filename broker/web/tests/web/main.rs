@@ -25,6 +25,7 @@ mod readmission;
 mod renew;
 mod roles;
 mod sync;
+mod unworkable;
 mod update_routes;
 
 use std::convert::Infallible;

@@ -95,7 +95,9 @@ pub(crate) fn check_applications(state: &State) -> Result<(), Rejected> {
             return Err(Rejected::new(RejectedCode::Limit, message));
         }
         let segment = state.by_id::<Segment>(application.segment).ok_or_else(|| in_use("application"))?;
-        if let Some(group) = state.by_id(application.group).filter(|group| !segment.admits_portals(group)) {
+        // Brokers refuse a group without a region before they propose it, so that a stored one blocks no other change.
+        let is_outside = |group: &PortalGroup| !group.spec.region.is_empty() && !segment.admits_portals(group);
+        if let Some(group) = state.by_id(application.group).filter(is_outside) {
             let spec::PortalGroup { name, region, .. } = group.spec;
             return Err(invalid(format!(
                 "{what}: portal group `{name}` is in `{region}`, outside the `regions` of application `{}`",

@@ -159,8 +159,9 @@ fn a_portal_outside_an_applications_regions_loses_its_sessions_and_gets_no_new_o
     let Some(office) = Office::open(1, "") else { return };
     let deployment = &office.deployment;
     let app = deployment.ok(&["get", "Segment", "shop", "-o", "yaml"]);
+    deployment.apply_lines("{kind: PortalGroup, name: phones, hostname: apps.portal.test, region: here}");
     let applied = deployment.apply(&format!("{app}\nregions: [here]\n"));
-    assert!(selvedge_e2e::said(&applied).contains("portal group `phones` can decrypt"), "{applied:?}");
+    assert!(applied.status.success(), "{applied:?}");
     let phone = office.signed_in("ann", "pixel", 2);
     let session = office.session(&phone);
     let shop = session.peer_addr().unwrap();

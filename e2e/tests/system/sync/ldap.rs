@@ -94,7 +94,8 @@ fn samba_keeps_identities_and_cuts_a_leaver() {
 fn openldap_changes_lift_no_deny() {
     let Some(office) = Office::start("sync::ldap::openldap_changes_lift_no_deny", "slapd") else { return };
     let deployment = &office.deployment;
-    deployment.apply_lines("{kind: Policy, name: no-temps, deny: {groups: [last, people/temps]}}");
+    deployment
+        .apply_lines("{kind: Policy, name: no-temps, deny: {groups: [last, people/temps]}, waits_for: [people/temps]}");
 
     // The name `temps` is taken, and Cat's title changes in the run in which she joins two groups.
     office.create_group("temps");

@@ -79,6 +79,7 @@ fn matching(state: Arc<Applied>, scope: Option<&Scope>, which: Which) -> Result<
         Some(then) if is_everything && which.all_kinds => state.rebound_since(then),
         _ => Vec::new(),
     };
+    let now = state.clone();
     let state = then.map_or(state, Arc::new);
     let mut objects = of_kind(&state, which.kind);
     if which.kind.is_none() && !which.all_kinds {
@@ -97,6 +98,14 @@ fn matching(state: Arc<Applied>, scope: Option<&Scope>, which: Which) -> Result<
             Object::Group(group) if !has_exact => state.without_local_prefix(&group.name).to_lowercase() == name,
             _ => object.key().name.to_lowercase() == name,
         });
+    }
+    for object in &mut objects {
+        // Judged by today's names, so that a policy reads the same in every revision that has it.
+        if let Object::Policy(policy) = object
+            && let Some(row) = state.find(IndexKey::name(&policy.name))
+        {
+            policy.waits_for = mistakes::waits_for(&now, &row);
+        }
     }
     let managed = |object: Key| Some(ManagedView { by: state.managed_by(&object)?, object });
     let keys = prune::keys(&objects);
@@ -328,10 +337,19 @@ pub(crate) async fn prepare(
         if !is_confirmed && !apply.loosens {
             super::lifecycle::check_no_wider(&state, &apply)?;
         }
-        let wrong: Vec<String> = apply.puts.iter().filter(|_| !is_rollback).filter_map(mistakes::of).collect();
-        if wrong.is_empty() { Ok((apply, skipped)) } else { Err(Problem::invalid(wrong.join("\n"))) }
+        Ok::<_, Problem>((apply, skipped))
     });
-    built.await.map_err(|error| Problem::internal(&error))?
+    let (mut apply, skipped) = built.await.map_err(|error| Problem::internal(&error))??;
+    if !is_rollback {
+        apply = super::unworkable::refuse(context, caller, apply).await?;
+    }
+    for put in &mut apply.puts {
+        // It is not stored, so the log does not carry it.
+        if let Some(Object::Policy(policy)) = &mut put.object {
+            policy.waits_for.clear();
+        }
+    }
+    Ok((apply, skipped))
 }
 
 fn build(

@@ -19,5 +19,6 @@ pub(super) mod software;
 pub mod steps;
 pub(super) mod surprises;
 pub(super) mod talk;
+mod unworkable;
 pub mod usage;
 pub(super) mod web_surprises;

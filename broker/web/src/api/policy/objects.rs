@@ -94,6 +94,7 @@ fn policy(state: &State, row: rows::Policy) -> Object {
         delegated_to: state.delegated_to(row.scope),
         name: row.name,
         simulate,
+        waits_for: Vec::new(),
     })
 }
 
@@ -107,7 +108,10 @@ pub(crate) fn drop_replaced_by_leads(state: &State, objects: &mut Vec<Object>) -
         if !is_leads(object) {
             return false;
         }
-        let (name, written) = (object.key().name, object.clone().as_written());
+        let (name, mut written) = (object.key().name, object.clone().as_written());
+        if let Object::Policy(policy) = &mut written {
+            policy.waits_for.clear();
+        }
         let stored = match object {
             Object::Segment(_) => state.find(IndexKey::name(&name)).map(|row| segment(state, &delegated, &row)),
             _ => state.find(IndexKey::name(&name)).map(|row| policy(state, row).as_written()),

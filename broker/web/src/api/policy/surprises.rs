@@ -7,13 +7,12 @@ use selvedge_broker_core::decision::Indexes;
 use selvedge_broker_jobs::health::unresolved::similar;
 use selvedge_domain::name::is_in_zone;
 use selvedge_domain::rows::{
-    ConnectorGroup, Directory, Ephemeral, Group, JoinRule, PortRange, Segment, SegmentGroup, Transport, User, Zone,
+    ConnectorGroup, Ephemeral, Group, JoinRule, PortRange, Segment, SegmentGroup, Transport, Zone,
 };
 use selvedge_domain::segment::{Endpoint, Fate, SegmentIndex, transport_name};
 use selvedge_domain::spec::{Action, Conditions, Kind, Object};
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Id, State, mistakes, policy, residency};
-use serde_json::Value;
 
 use super::reach::samples;
 
@@ -49,7 +48,7 @@ pub(crate) fn surprises(
         .into_iter()
         .chain(super::lifecycle::warnings(before, after, applied))
         .chain(closures(before, indexes, after))
-        .chain(leaks(before, after))
+        .chain(uncopied(before, after))
         .chain(super::exits::warnings(after, &segments))
         .chain(taken)
         .chain(super::software::surprises(before, after, applied))
@@ -69,8 +68,8 @@ pub(crate) fn surprises(
         .collect()
 }
 
-/// What the change lets out of an application's regions.
-fn leaks(before: &State, after: &State) -> Vec<String> {
+/// Brokers whose audit records lose their copy.
+fn uncopied(before: &State, after: &State) -> Vec<String> {
     let known = std::cell::LazyCell::new(|| residency::warnings(before));
     residency::warnings(after).into_iter().filter(|warning| !known.contains(warning)).collect()
 }
@@ -256,64 +255,15 @@ fn idle(state: &State, object: &Object, has_countries: bool) -> Option<String> {
     None
 }
 
-/// Attributes of users in SCIM's core schema and its enterprise extension.
-///
-/// **Source** RFC 7643, sections 4.1 and 4.3.
-const ATTRIBUTES: [&str; 27] = [
-    "userName",
-    "name",
-    "displayName",
-    "nickName",
-    "profileUrl",
-    "title",
-    "userType",
-    "preferredLanguage",
-    "locale",
-    "timezone",
-    "active",
-    "emails",
-    "phoneNumbers",
-    "ims",
-    "photos",
-    "addresses",
-    "groups",
-    "entitlements",
-    "roles",
-    "x509Certificates",
-    "externalId",
-    "employeeNumber",
-    "costCenter",
-    "organization",
-    "division",
-    "department",
-    "manager",
-];
-/// Users who are searched for attributes of their directory's own.
-const SEARCHED_MAX: usize = 1_000;
-
-/// A policy that asks for an attribute which users do not seem to have.
+/// A policy that asks for an attribute which no user has.
 fn unknown_attribute(state: &State, object: &Object) -> Option<String> {
     let Object::Policy(policy) = object else { return None };
     // The claims of workloads are up to their issuers.
     let rules = policy.allow.iter().chain(&policy.deny).filter(|rule| rule.workloads.is_empty());
     let conditions = rules.flat_map(|rule| rule.when.iter().chain(&rule.unless));
-    let mut asked = conditions.flat_map(|conditions| conditions.attributes.keys()).peekable();
-    asked.peek()?;
-    let mut known: BTreeSet<String> = ATTRIBUTES.map(str::to_owned).into();
-    for directory in state.rows::<Directory>().filter_map(|row| row.login) {
-        known.extend(directory.claims.into_keys());
-    }
-    for user in state.rows::<User>().take(SEARCHED_MAX) {
-        let attributes: Value = serde_json::from_str(&user.attributes).unwrap_or_default();
-        let own = attributes.as_object().into_iter().flatten();
-        let (extensions, own): (Vec<_>, Vec<_>) = own.partition(|(name, _)| name.starts_with("urn:"));
-        known.extend(own.into_iter().map(|(name, _)| name.clone()));
-        known.extend(
-            extensions.iter().filter_map(|(_, fields)| fields.as_object()).flat_map(|fields| fields.keys().cloned()),
-        );
-    }
-    let name = asked.find(|name| !known.contains(*name))?;
-    let similar = similar(name, &known.into_iter().collect::<Vec<_>>());
+    let mut asked = conditions.flat_map(|conditions| conditions.attributes.keys());
+    let name = asked.find(|name| !mistakes::is_known_attribute(state, name))?;
+    let similar = similar(name, &mistakes::declared_attributes(state));
     let similar = similar.map(|similar| format!("; did you mean `{similar}`?")).unwrap_or_default();
-    Some(format!("policy `{}` requires the attribute `{name}`, which no user seems to have{similar}", policy.name))
+    Some(format!("policy `{}` requires the attribute `{name}`, which no user has{similar}", policy.name))
 }
