@@ -24,6 +24,12 @@ class Installer(unittest.TestCase):
         (cls.archive,) = work.glob("selvedge_*_arm64.macos.tar.gz")
         subprocess.run(["tar", "-xzf", cls.archive, "-C", work], check=True)
         cls.unpacked = work / cls.archive.name.removesuffix(".tar.gz")
+        cls.minisign = subprocess.check_output([ROOT / "scripts/tool", "minisign"], text=True).strip()
+        cls.key_dir, cls.keys = work, {}
+        for key in ["old", "new", "untrusted"]:
+            generate = [cls.minisign, "-G", "-W", "-s", key, "-p", f"{key}.pub"]
+            subprocess.run(generate, cwd=work, check=True, capture_output=True)
+            cls.keys[key] = (work / f"{key}.pub").read_text()
 
     def setUp(self):
         self.work = Path(self.enterContext(tempfile.TemporaryDirectory()))
@@ -77,6 +83,7 @@ class Installer(unittest.TestCase):
         self.assertEqual((payload["PayloadType"], payload["Cluster"]), ("selvedge.client", "access.example.com"))
 
     def test_the_download_script_installs_the_archive_on_a_mac(self):
+        self.publish()
         self.assertIn("service install", self.download("Darwin", "arm64", "--service", "a.example"))
         self.assertEqual(self.plist(SETTINGS), {"Cluster": "a.example"})
 
@@ -84,64 +91,64 @@ class Installer(unittest.TestCase):
         self.assertIn("no package", self.download("Linux", "aarch64", code=2))
         self.assertIn("no package", self.download("Darwin", "x86_64", code=2))
         self.assertIn("for Linux", self.download("Darwin", "arm64", "join", "a.example", code=2))
-        self.assertIn("does not match", self.download("Darwin", "arm64", checksum="0" * 64, code=2))
         self.assertEqual(self.files(), [])
 
-    def test_the_download_script_checks_the_signature_with_the_machines_keys_or_else_the_brokers(self):
-        minisign = subprocess.check_output([ROOT / "scripts/tool", "minisign"], text=True).strip()
-        tools = self.work / "tools"
+    def test_the_download_script_checks_the_signature_with_any_of_its_programs(self):
+        for program in ["minisign", "openssl", "perl"]:
+            with self.subTest(program):
+                self.publish(content=b"another archive")
+                self.assertIn("does not match", self.download("Darwin", "arm64", program=program, code=2))
+                self.publish(key="untrusted")
+                self.assertIn("not signed by a key", self.download("Darwin", "arm64", program=program, code=2))
+                manifest = self.publish()
+                manifest.write_text(manifest.read_text() + " ")
+                self.assertIn("not signed by a key", self.download("Darwin", "arm64", program=program, code=2))
+                # BLAKE2b treats a full last block differently.
+                for length in [1023, 1024, 1025]:
+                    self.publish(length=length)
+                    self.download("Darwin", "arm64", program=program)
+
+    def test_the_download_script_prefers_the_machines_keys_to_the_brokers(self):
         keys = self.disk / "etc/selvedge/release.pub"
+        keys.parent.mkdir(parents=True)
+        keys.write_text(self.keys["old"] + self.keys["new"])
+        self.publish(key="untrusted")
+        self.assertIn("not signed by a key in", self.download("Darwin", "arm64", keys=["untrusted"], code=2))
+        self.publish()
+        self.download("Darwin", "arm64", keys=[])
+
+    def test_the_download_script_installs_nothing_that_it_cannot_check(self):
+        self.assertIn("manifest.json: copy", self.download("Darwin", "arm64", keys=[], code=2))
+        manifest = self.publish()
+        self.assertIn("without a release key", self.download("Darwin", "arm64", keys=[], code=2))
+        self.assertIn("install minisign", self.download("Darwin", "arm64", program=None, code=2))
+        Path(f"{manifest}.minisig").unlink()
+        self.assertIn("minisig: copy", self.download("Darwin", "arm64", code=2))
+        self.assertEqual(self.files(), [])
+
+    def publish(self, content=None, key="new", length=0):
+        """Writes a signed manifest for `download`, and returns its path."""
         manifest = self.work / "download" / f"{self.archive.name.rpartition('_')[0]}.manifest.json"
-        for folder in [tools, keys.parent, manifest.parent]:
-            folder.mkdir(parents=True)
-        (tools / "minisign").write_text(f'#!/bin/sh\nexec "{minisign}" "$@"\n')
-        (tools / "minisign").chmod(0o755)
+        manifest.parent.mkdir(exist_ok=True)
+        file = {"name": self.archive.name, "sha256": hashlib.sha256(content or self.archive.read_bytes()).hexdigest()}
+        manifest.write_text(json.dumps({"files": [file]}).ljust(length))
+        subprocess.run([self.minisign, "-S", "-s", self.key_dir / key, "-m", manifest], check=True, capture_output=True)
+        return manifest
 
-        def run_minisign(*arguments):
-            subprocess.run([minisign, *arguments], cwd=self.work, check=True, capture_output=True)
-
-        def publish(content, key):
-            file = {"name": self.archive.name, "sha256": hashlib.sha256(content).hexdigest()}
-            manifest.write_text(json.dumps({"files": [file]}))
-            if key:
-                run_minisign("-S", "-s", key, "-m", manifest)
-
-        for key in ["old", "new", "untrusted"]:
-            run_minisign("-G", "-W", "-s", key, "-p", f"{key}.pub")
-        keys.write_text((self.work / "old.pub").read_text() + (self.work / "new.pub").read_text())
-        self.assertIn("cannot download", self.download("Darwin", "arm64", code=2))
-        # Without minisign, the script uses OpenSSL.
-        for path in [os.environ["PATH"], f"{tools}:{os.environ['PATH']}"]:
-            self.env["PATH"] = path
-            publish(b"another archive", "new")
-            self.assertIn("does not match", self.download("Darwin", "arm64", code=2))
-            for key in [None, "untrusted"]:
-                publish(self.archive.read_bytes(), key)
-                self.assertIn("not signed by a key", self.download("Darwin", "arm64", code=2))
-            publish(self.archive.read_bytes(), "new")
-            self.download("Darwin", "arm64")
-
-        old, untrusted = ((self.work / f"{key}.pub").read_text().split()[-1] for key in ["old", "untrusted"])
-        publish(self.archive.read_bytes(), "untrusted")
-        self.assertIn("not signed by a key in", self.download("Darwin", "arm64", keys=untrusted, code=2))
-        keys.unlink()
-        self.assertIn("that the broker trusts", self.download("Darwin", "arm64", keys=old, code=2))
-        self.assertNotIn("not checked", self.download("Darwin", "arm64", keys=f"{old} {untrusted}"))
-        self.assertIn("not checked", self.download("Darwin", "arm64"))
-
-    def test_a_broker_with_a_key_must_have_the_manifest(self):
-        self.assertIn("copy it and its signature", self.download("Darwin", "arm64", keys="RWkey", code=2))
-
-    def download(self, system, machine, *arguments, checksum=None, keys="", code=0):
-        """Runs a broker's install.sh as if on another machine, with a folder in place of the broker."""
+    def download(self, system, machine, *arguments, keys=("old", "new"), program="openssl", code=0):
+        """Runs a broker's install.sh as if on another machine, which has only `program` to check signatures."""
         served = self.work / "download"
         served.mkdir(exist_ok=True)
-        content = self.archive.read_bytes()
-        (served / self.archive.name).write_bytes(content)
-        (served / "SHA256SUMS").write_text(f"{checksum or hashlib.sha256(content).hexdigest()}  {self.archive.name}\n")
-        script = (ROOT / "broker/web/src/download/install.sh").read_text().replace("@KEYS@", keys)
+        (served / self.archive.name).write_bytes(self.archive.read_bytes())
+        script = (ROOT / "broker/web/src/download/install.sh").read_text()
+        script = script.replace("@KEYS@", " ".join(self.keys[key].split()[-1] for key in keys))
         script = script.replace("@URL@", self.work.as_uri()).replace("@PACKAGES@", self.archive.name)
         mocks = f'id() {{ echo 0; }}\nuname() {{ if [ "$1" = -s ]; then echo {system}; else echo {machine}; fi; }}\n'
+        mocks += "".join(f"{other}() {{ return 127; }}\n" for other in {"openssl", "perl"} - {program})
+        if program == "minisign":
+            mocks += f'minisign() {{ "{self.minisign}" "$@"; }}\n'
+        else:
+            script = script.replace("has minisign", "false")
         (self.work / "download.sh").write_text(mocks + script)
         return self.sh(self.work / "download.sh", *arguments, code=code)
 

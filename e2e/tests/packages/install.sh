@@ -38,7 +38,6 @@ while IFS='|' read -r machine line; do
     ;;
   *)
     printed="$(on "$machine" "${line/TOKEN/$token}" 2>&1)" || fail "$printed"
-    [[ $printed != *'signature was not checked'* ]] || fail "$printed"
     [[ $line == *selvedge_* || $line == *'sudo sh' ]] || echo "$printed"
     token="$(grep -om 1 '[a-z]*@[^ ]*/svj1[^ ]*' <<<"$printed" || echo "$token")"
     link="$(grep -o 'https://.*/login/invitation.*' <<<"$printed" || echo "$link")"

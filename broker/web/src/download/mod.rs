@@ -132,7 +132,7 @@ async fn script(State(context): State<Arc<Context>>) -> Result<Response, Problem
     Ok(([(header::CONTENT_TYPE, "text/plain; charset=utf-8")], text).into_response())
 }
 
-/// A script without keys skips the signature, so a damaged `release.pub` must not count as an absent one.
+/// A script without keys works only on machines that have their own.
 fn script_keys(installed: Result<Keys, selvedge_update::Error>) -> Result<String, Problem> {
     match installed {
         Ok(keys) => Ok(keys.to_base64()),
