@@ -2,6 +2,7 @@
 //!
 //! **Invariant:** an exit reaches only public addresses, and none of this machine's networks, its brokers or its applications,
 //! whatever `allow` has.
+//! **Invariant:** from DNS servers that may know internal names, an exit's users learn only public addresses.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -98,7 +99,7 @@ fn is_outside(role: &Role, address: IpAddr) -> bool {
         && !role.brokers.load().values().flatten().any(|broker| *broker == address)
 }
 
-/// Resolves a name for a user of the exit. Leaves out the addresses that the exit could not reach.
+/// Resolves a name for a user of the exit. Leaves out private addresses, and whatever else may be internal.
 pub(super) async fn resolve(role: &Role, query: &Query) -> Option<QueryAnswer> {
     let missing =
         |blocked_by| QueryAnswer { outcome: QueryOutcome::NoSuchName.into(), blocked_by, ..QueryAnswer::default() };
@@ -109,18 +110,35 @@ pub(super) async fn resolve(role: &Role, query: &Query) -> Option<QueryAnswer> {
     if let Some(list) = role.block_lists.blocking(Host::parse(&query.name)) {
         return Some(missing(list));
     }
+    let is_public_dns = has_public_dns(role);
+    if !is_public_dns && !kind.is_ip_addr() {
+        return with_records(QueryOutcome::Found, Vec::new());
+    }
     let (outcome, response) = query::ask(role, &query.name, kind).await?;
     if let Some(list) = role.block_lists.blocking(response.answers.iter().filter_map(host_in)) {
         return Some(missing(list));
     }
-    let mut message = Message::response(0, OpCode::Query);
     let is_usable = |address: IpAddr| is_public(address) && mark::udp_socket((address, 443).into()).is_ok();
-    message.answers = response.answers;
-    message.answers.retain(|record| record.data.ip_addr().is_none_or(is_usable));
+    let mut records = response.answers;
+    records.retain(|record| record.data.ip_addr().is_none_or(is_usable));
     // An alias without an address may name an internal server.
-    if kind.is_ip_addr() && message.answers.iter().all(|record| record.data.ip_addr().is_none()) {
-        message.answers.clear();
+    if kind.is_ip_addr() && records.iter().all(|record| record.data.ip_addr().is_none()) {
+        records.clear();
     }
+    // An internal name must look like one that does not exist.
+    with_records(if is_public_dns { outcome } else { QueryOutcome::Found }, records)
+}
+
+/// Returns true if the operator has named DNS servers, and all of them are on the internet.
+fn has_public_dns(role: &Role) -> bool {
+    let config = role.config.load();
+    let is_on_internet = |server: &SocketAddr| is_outside(role, server.ip()) && !config.allow.lists_server(server.ip());
+    !config.name_servers.is_empty() && config.name_servers.iter().all(is_on_internet)
+}
+
+fn with_records(outcome: QueryOutcome, records: Vec<Record>) -> Option<QueryAnswer> {
+    let mut message = Message::response(0, OpCode::Query);
+    message.answers = records;
     let message = message.to_vec().ok().filter(|bytes| bytes.len() <= MESSAGE_BYTES_MAX)?;
     Some(QueryAnswer { outcome: outcome.into(), message, ..QueryAnswer::default() })
 }

@@ -103,6 +103,10 @@ pub(super) async fn respond(phone: &Phone, query: &[u8], is_stream: bool) -> Opt
     if has_private_address(&message) && !phone.peer.is_signed_in().await {
         return Some(question.refusal(ResponseCode::NXDomain));
     }
+    let is_for_browsing = question.is_for_address() || matches!(question.kind, RecordType::HTTPS | RecordType::SVCB);
+    if !is_for_browsing && !message.answers.is_empty() && !phone.peer.is_signed_in().await {
+        return Some(question.refusal(ResponseCode::NoError));
+    }
     Some(response)
 }
 
