@@ -98,7 +98,8 @@ mod tests {
         let template = include_str!("../../deploy/systemd/selvedge-client@.service");
         let plain = template.replace(" (profile %i)", "").replace(" --profile %i", "").replace("-%i", "");
         let plain = plain.replace("# Only the default profile can have an exit.\nUnsetEnvironment=SELVEDGE_EXIT\n", "");
-        assert_eq!(plain, include_str!("../../deploy/systemd/selvedge-client.service"));
+        let default = include_str!("../../deploy/systemd/selvedge-client.service");
+        assert_eq!(plain, default.replace("Wants=selvedge-exit-block.service\n", ""));
     }
 
     #[test]

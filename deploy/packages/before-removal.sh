@@ -7,7 +7,7 @@ for role in client sync; do
   if [ -d /run/systemd/system ]; then systemctl stop "selvedge-$role@*.service" || true; fi
   rm -f /etc/systemd/system/multi-user.target.wants/selvedge-"$role"@*.service
 done
-for unit in update.path client.service agent.service portal.service gateway.service connector.service broker.service; do
+for unit in update.path client.service exit-block.service agent.service portal.service gateway.service connector.service broker.service; do
   if [ -d /run/systemd/system ]; then systemctl stop "selvedge-$unit" || true; fi
   if command -v systemctl >/dev/null; then systemctl --quiet disable "selvedge-$unit" || true; fi
 done

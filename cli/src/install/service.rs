@@ -16,6 +16,10 @@ const USUAL_PROGRAM: &str = "/usr/local/bin/selvedge";
 const UNIT_DIRS: [&str; 4] =
     ["/etc/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 
+/// The name and text of the unit that blocks traffic at boot if the client has an exit.
+const EXIT_BLOCK: (&str, &str) =
+    ("selvedge-exit-block.service", include_str!("../../../deploy/systemd/selvedge-exit-block.service"));
+
 /// The variables of all services.
 const ENVIRONMENT: &str = "/etc/selvedge/environment";
 
@@ -93,6 +97,10 @@ impl Service {
         }
         if !self.has_unit() {
             write_public(&Path::new(UNIT_DIRS[0]).join(&name), &self.unit.replace(USUAL_PROGRAM, &program()?))?;
+            if self.role == "client" {
+                let (name, unit) = EXIT_BLOCK;
+                write_public(&Path::new(UNIT_DIRS[0]).join(name), &unit.replace(USUAL_PROGRAM, &program()?))?;
+            }
         }
         self.add_handover()?;
         keep_proxy()?;

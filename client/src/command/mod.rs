@@ -155,6 +155,16 @@ pub enum Command {
         #[command(flatten)]
         seat: Seat,
     },
+    /// Block all traffic until `client up` has started, if that will use an exit; runs at boot
+    #[command(hide = true)]
+    Block {
+        /// The exit of the client's service
+        #[arg(long, value_name = "GROUP", env = "SELVEDGE_EXIT")]
+        exit: Option<String>,
+        /// Keep the local network reachable
+        #[arg(long, env = "SELVEDGE_ALLOW_LAN")]
+        allow_lan: bool,
+    },
     /// Stop `client up` or the client's service, restore DNS and routes, and lift an exit's block; you stay signed in
     Down {
         #[command(flatten)]
@@ -444,6 +454,12 @@ async fn act(command: Command, context: Option<&str>) -> anyhow::Result<ExitCode
             }
             account.stop().await;
             result?;
+            Ok(ExitCode::SUCCESS)
+        }
+        Command::Block { exit, allow_lan } => {
+            if exit.is_some_and(|group| !group.is_empty()) {
+                up::exit::block(allow_lan)?;
+            }
             Ok(ExitCode::SUCCESS)
         }
         Command::Down { seat } => {

@@ -97,13 +97,13 @@ impl Access {
         };
         let candidates = match self.client.scope(&name).await {
             Scope::Private => return Some(host.to_owned()),
-            Scope::Pass => vec![host.to_owned()],
+            Scope::Pass => vec![name],
             Scope::Public if name.contains('.') || name == "localhost" || self.client.is_broker(&name) => Vec::new(),
             Scope::Public => self.client.search_zones().await.iter().map(|zone| format!("{name}.{zone}")).collect(),
         };
         for candidate in candidates {
             match self.client.resolve(&candidate).await {
-                Err(error) if self.client.may_fall_back(&error).await => {}
+                Err(error) if self.client.may_pass_on(&candidate, &error).await => {}
                 _ => return Some(candidate),
             }
         }

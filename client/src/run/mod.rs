@@ -123,7 +123,7 @@ pub(crate) async fn wait_for_access(client: &Client, within: Duration) -> anyhow
     let deadline = Instant::now() + within;
     loop {
         let status = client.status_now().await?;
-        let is_attached = status.brokers.iter().any(|broker| broker.usable);
+        let is_attached = !crate::up::is_offline(&status);
         let is_final = Instant::now() >= deadline || status.is_expelled || status.must_enrol;
         if let Some(login) = status.login.as_ref().filter(|login| !login.is_valid() && (is_attached || is_final)) {
             bail!("sign-in required ({login})");

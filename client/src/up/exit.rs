@@ -17,7 +17,7 @@ use selvedge_types::name::is_public;
 use tokio::time::{Instant, timeout};
 use tracing::debug;
 
-use super::machine::Machine as _;
+use super::machine::{Exemptions, Machine};
 use super::routes::Lifelines;
 use super::{Flow, Shared, captive};
 use crate::dns::Question;
@@ -57,6 +57,15 @@ pub(crate) fn prepare(profile: &Profile) -> Result<(), Error> {
     }
     mark::turn_on();
     Ok(())
+}
+
+/// Puts an exit's block in place for a client that starts later, unless there is one.
+pub(crate) fn block(allow_lan: bool) -> Result<(), Error> {
+    if is_blocking() {
+        return Ok(());
+    }
+    let open = exemptions::<ThisMachine>(&[], allow_lan);
+    ThisMachine::block(&open).map_err(|error| Error::Machine(cause::describe(&error)))
 }
 
 /// Returns true if an exit's block is in place.
@@ -104,9 +113,13 @@ fn host_of(address: &str) -> Option<String> {
     Some(address.rsplit_once(':')?.0.trim_matches(['[', ']']).to_ascii_lowercase())
 }
 
-/// The networks of `--allow-lan`.
-pub(super) fn lan() -> [IpNet; LAN.len()] {
-    LAN.map(|text| text.parse().expect("a valid network"))
+/// What bypasses an exit that starts now. Blocks.
+pub(super) fn exemptions<M: Machine>(except: &[IpNet], allow_lan: bool) -> Exemptions {
+    let mut networks = except.to_vec();
+    if allow_lan {
+        networks.extend(LAN.map(|text| text.parse::<IpNet>().expect("a valid network")));
+    }
+    Exemptions { networks, visitors: M::visitors().into_iter().filter(|visitor| !visitor.is_loopback()).collect() }
 }
 
 impl Exit {

@@ -77,10 +77,9 @@ pub(super) async fn keep<M: Machine>(
     options: Options,
     stop: &CancellationToken,
 ) -> Result<(), Error> {
-    let lan = exit::lan().into_iter().filter(|_| options.allow_lan);
-    let visitors = options.exit.iter().flat_map(|_| M::visitors()).filter(|it| !it.is_loopback()).collect();
+    let exemptions = options.exit.as_ref().map(|_| exit::exemptions::<M>(&options.except, options.allow_lan));
     let mut keeper = Keeper {
-        exemptions: Exemptions { networks: options.except.iter().copied().chain(lan).collect(), visitors },
+        exemptions: exemptions.unwrap_or_default(),
         machine,
         options,
         wanted: Wanted::default(),
@@ -101,6 +100,7 @@ pub(super) async fn keep<M: Machine>(
     let mut hosts = Hosts::default();
     let mut check = ResolverCheck::default();
     let mut has_worked = false;
+    let mut is_up_untold = false;
     let mut told_exit = None;
     let outcome = loop {
         let learning = async {
@@ -109,7 +109,9 @@ pub(super) async fn keep<M: Machine>(
             // Before the other profiles' brokers are resolved, whose names may be in our zones.
             shared.claims.store(Arc::new(keeper.peers.table(&shared.profile, &keeper.published)));
             wanted.is_offline = status.as_ref().is_none_or(super::is_offline);
-            if let Some(status) = status.as_ref().filter(|status| status.zones.is_some()) {
+            // An exit's block comes first: it stops every leak, and the brokers' names resolve only once it is set up.
+            let is_due = |status: &Status| has_worked || shared.exit.is_none() || !status.is_remembered;
+            if let Some(status) = status.as_ref().filter(|status| status.zones.is_some() && is_due(status)) {
                 if probe_at <= Instant::now() {
                     wanted.obstacle = shared.probe::<M>(&keeper.options, wanted.obstacle.is_some()).await?;
                     probe_at = Instant::now() + PROBE_INTERVAL;
@@ -122,6 +124,9 @@ pub(super) async fn keep<M: Machine>(
             }
             wanted.claims.lifelines = shared.client.lifelines();
             if !wanted.claims.networks.is_empty() || (shared.exit.is_some() && has_worked) {
+                if wanted.is_offline {
+                    lifelines.retry_unresolved();
+                }
                 let all = shared.lifelines_with(&wanted.claims);
                 wanted.lifelines = lifelines.refresh(all).await;
             }
@@ -135,10 +140,7 @@ pub(super) async fn keep<M: Machine>(
                 wanted.exit = now.or_else(outage);
             }
             if wanted.domains.is_some() && !wanted.is_offline {
-                let has_told = tell_at.replace(Instant::now() + QUIET_FOR).is_none();
-                if has_told && shared.setup.load().resolver.is_some() {
-                    (shared.report)(Report::Up);
-                }
+                is_up_untold |= tell_at.replace(Instant::now() + QUIET_FOR).is_none();
             } else if tell_at.take_if(|at| *at <= Instant::now()).is_some() {
                 let reason = status.and_then(|status| status.last_error).unwrap_or_else(|| "timed out".to_owned());
                 (shared.report)(Report::Waiting(reason));
@@ -163,7 +165,7 @@ pub(super) async fn keep<M: Machine>(
         if M::NEEDS_RESOLVER_CHECK {
             check.amend(&mut setup, resolver_check::probe);
         }
-        shared.announce(setup);
+        shared.announce(setup, &mut is_up_untold);
         if keeper.wanted.exit != told_exit {
             told_exit.clone_from(&keeper.wanted.exit);
             let problem = shared.setup.load().exit_problem.clone().map(Report::Trouble);
@@ -354,8 +356,8 @@ impl Shared {
         Domains { all, search: status.search.clone() }
     }
 
-    /// Tells the user what has changed.
-    fn announce(&self, now: Setup) {
+    /// Tells the user what has changed. That private names work is told only once a broker is connected too.
+    fn announce(&self, now: Setup, is_up_untold: &mut bool) {
         let before = self.setup.swap(Arc::new(now.clone()));
         for overlap in now.overlaps.iter().filter(|overlap| !before.overlaps.contains(overlap)) {
             (self.report)(Report::Trouble(overlap.clone()));
@@ -365,12 +367,14 @@ impl Shared {
                 "until a broker is connected, connections to {page} go to this network's sign-in page"
             )));
         }
+        let is_working = now.resolver.is_some() && now.problem.is_none();
+        *is_up_untold |= is_working && (before.resolver.is_none() || before.problem.is_some());
+        if is_working && !now.offline && std::mem::take(is_up_untold) {
+            (self.report)(Report::Up);
+        }
         match now.problem {
             Some(problem) if before.problem.as_ref() != Some(&problem) => (self.report)(Report::Trouble(problem)),
             None if now.trusted && !before.trusted => (self.report)(Report::Direct),
-            None if now.resolver.is_some() && (before.resolver.is_none() || before.problem.is_some()) => {
-                (self.report)(Report::Up);
-            }
             _ => {}
         }
     }

@@ -84,6 +84,11 @@ pub(crate) trait Machine: Default + Send + 'static {
         Self::check_exit()
     }
 
+    /// Sets up only the block of [`Machine::route_everything`]. Needs neither the device nor a network.
+    fn block(_open: &Exemptions) -> io::Result<()> {
+        Self::check_exit()
+    }
+
     /// Returns true if some process has left the block of [`Machine::route_everything`]. Quick.
     fn is_blocking() -> bool {
         false

@@ -260,9 +260,9 @@ pub(crate) fn machine_of(profile: &Profile) -> Result<ThisMachine, Error> {
     ThisMachine::of(profile).map_err(|error| Error::Machine(error.to_string()))
 }
 
-/// Returns true if no broker can be asked for a session.
+/// Returns true if no broker can be asked for a session, or none has confirmed the remembered zones yet.
 pub(crate) fn is_offline(status: &crate::Status) -> bool {
-    !status.brokers.iter().any(|broker| broker.usable)
+    status.is_remembered || !status.brokers.iter().any(|broker| broker.usable)
 }
 
 /// The machine's network configuration as files for a support request, by name. Blocks.

@@ -17,6 +17,7 @@ use super::machine::Network;
 pub(crate) const LOCAL: [&str; 7] =
     ["0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/3", "::/8", "fe80::/10", "ff00::/8"];
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The addresses of brokers and the proxy, by `host:port`.
@@ -41,6 +42,14 @@ impl Lifelines {
             self.resolved = Some(Instant::now());
         }
         self.addresses.values().flatten().copied().collect()
+    }
+
+    /// Makes the next refresh come early if a name has no address yet, as after a start without a network. A route may
+    /// have taken that address meanwhile.
+    pub(super) fn retry_unresolved(&mut self) {
+        if self.addresses.values().any(Vec::is_empty) {
+            self.resolved.take_if(|at| at.elapsed() > RETRY_INTERVAL);
+        }
     }
 
     /// Each `host:port` with its addresses.

@@ -164,6 +164,7 @@ fn the_client_follows_the_machine_from_network_to_network() {
     device("lan", "100.127.7.2/24");
     shop.deployment.spawn("up", &up[..4]);
     shop.deployment.wait_until_it_says("client status", "198.19.0.0/16");
+    wait("the zones to be saved", || client.join("zones.json").exists());
     shop.deployment.stop("up");
     let up = [&up[..], &["--pool", "100.127.0.0/16"]].concat();
     let refused = shop.deployment.run(&up);
@@ -174,8 +175,8 @@ fn the_client_follows_the_machine_from_network_to_network() {
     name_server("127.0.0.2:53", [127, 0, 0, 2]);
     join("127.0.0.2");
     shop.deployment.spawn("up", &up);
-    wait("an explanation", || shop.deployment.run(&["client", "status"]).status.success());
-    assert!(shop.deployment.ok(&["client", "status"]).contains("private names do not work yet"));
+    shop.deployment.wait_until_it_says("client status", "do not work: no broker is connected");
+    wait("private names to fail", || resolv_conf().contains("100.127.0.2") && addresses("shop.internal").is_empty());
     assert!(is_at("www.example", [127, 0, 0, 2]));
 
     // Only IPv6, with a link-local name server.

@@ -251,6 +251,27 @@ fn a_captive_portal_is_reached_but_gets_nothing_else() {
 }
 
 #[test]
+fn a_start_without_a_broker_keeps_private_names_and_networks_off_the_local_network() {
+    let test = "routes::a_start_without_a_broker_keeps_private_names_and_networks_off_the_local_network";
+    let Some(mut laptop) = Laptop::start(test) else { return };
+    laptop.up(&[]);
+    laptop.wait_for_wiki();
+    wait("the zones to be saved", || laptop.deployment.path("ann").join("zones.json").exists());
+    laptop.deployment.stop("up");
+    laptop.deployment.kill_broker(0);
+
+    laptop.up(&[]);
+    wait("the outage", || laptop.says("status").contains("do not work: no broker is connected"));
+    for name in ["wiki.corp.test", "gpu.lab.test"] {
+        works("laptop", &format!("dig +time=5 {name}"), "status: SERVFAIL");
+    }
+    assert!(on("laptop", "ip route get 10.1.0.5").1.contains("selvedge0"));
+    works("laptop", "curl -sS -m 20 www.public.test.", "internet sees");
+    laptop.deployment.start_broker(0);
+    laptop.wait_for_wiki();
+}
+
+#[test]
 fn a_firewall_of_another_vpn_is_avoided_or_named() {
     let Some(mut laptop) = Laptop::start("routes::a_firewall_of_another_vpn_is_avoided_or_named") else { return };
     let tailscale =

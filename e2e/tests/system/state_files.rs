@@ -16,8 +16,9 @@ use selvedge_e2e::{Deployment, Process, Signal, binary, free_ports, http_get, sa
 use serde_json::{Value, json};
 
 /// Files without which a role reports the damage and carries on, with the reason why nobody gains access.
-const DISPENSABLE: [(&str, &str); 12] = [
+const DISPENSABLE: [(&str, &str); 13] = [
     ("checkpoint", "the next one from a broker replaces it"),
+    ("zones.json", "it grants nothing, and the next broker's zones replace it"),
     ("acknowledged.json", "it only causes another renewal"),
     ("node/backup.cursor", "the next full backup replaces it"),
     ("node/checkpoint.key", "a new key is published"),

@@ -94,6 +94,8 @@ pub struct End {
     pub is_exit: std::sync::atomic::AtomicBool,
     /// The private zones; none until a broker has sent them.
     pub zones: watch::Sender<Option<Zones>>,
+    /// Only clients have it: gateways and portals forward nothing until a broker has sent the zones.
+    remembered: Option<Arc<crate::remembered::Store>>,
     /// What a portal presents; `None` until a broker has said so.
     pub portal_settings: watch::Sender<Option<PortalSettings>>,
     /// The organisation; empty until a broker has sent it.
@@ -147,6 +149,7 @@ impl End {
         clock.hear(brokers.time_ms);
         let grants: Vec<_> = state.grants.iter().filter_map(|grant| STANDARD.decode(grant).ok()).collect();
         let authority = identity.peer().map_err(|error| malformed(&error.to_string()))?.authority;
+        let is_client = matches!(state.spiffe.kind(), Kind::Client | Kind::Workload);
         Ok(Arc::new(Self {
             compromised_below: watch::Sender::new(authorities::compromised_below(&state.anchors)),
             progress: Mutex::new(Progress::open(dir, &state.anchors, authority)),
@@ -165,6 +168,7 @@ impl End {
             block_list_trouble: Mutex::default(),
             is_exit: false.into(),
             zones: watch::Sender::new(None),
+            remembered: is_client.then(|| crate::remembered::Store::open(dir)),
             portal_settings: watch::Sender::new(None),
             branding: watch::Sender::new(Branding::default()),
             login: watch::Sender::new(None),
@@ -187,6 +191,14 @@ impl End {
     /// The newest list of brokers.
     pub fn brokers(&self) -> Arc<BrokerList> {
         self.brokers.load_full()
+    }
+
+    /// Reads the private zones: a broker's, or until then those from before this start. `None` without either.
+    pub fn read_zones<T>(&self, read: impl FnOnce(&Zones) -> T) -> Option<T> {
+        match &*self.zones.borrow() {
+            Some(zones) => Some(read(zones)),
+            None => self.remembered.as_ref()?.read(read),
+        }
     }
 
     /// Returns a broker as listed by an issuer, the only trusted source of its address. Waits until it is listed.
@@ -303,6 +315,14 @@ impl End {
             state.brokers = signed;
             state.anchors = anchors;
         });
+    }
+
+    /// Takes over the private zones that a broker has sent.
+    pub(crate) fn take_zones(&self, zones: Zones) {
+        if let Some(remembered) = &self.remembered {
+            remembered.keep(&zones);
+        }
+        self.zones.send_replace(Some(zones));
     }
 
     /// Takes over a portal's settings, unless another broker has sent newer ones. `authority` certified the sender.

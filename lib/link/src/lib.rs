@@ -27,6 +27,7 @@ pub mod os;
 pub mod places;
 mod pulse;
 mod rejection;
+mod remembered;
 pub mod resume;
 pub mod retire;
 mod roaming;

@@ -149,8 +149,9 @@ impl State {
         Ok(state)
     }
 
-    /// Deletes `state.json` from a directory, if it exists. Nothing is enrolled there afterwards.
+    /// Deletes `state.json` and the cluster's private zones from a directory. Nothing is enrolled there afterwards.
     pub fn forget(dir: &Path) -> Result<(), Error> {
+        remove(&dir.join(crate::remembered::FILE_NAME))?;
         remove(&dir.join(STATE_FILE))
     }
 

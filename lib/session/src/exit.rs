@@ -60,11 +60,6 @@ impl Client {
         known.unwrap_or_default()
     }
 
-    /// Returns true for the name of an internet application, which must never be reached directly.
-    pub(crate) fn is_pinned(&self, name: &str) -> bool {
-        self.own().is_ok_and(|own| own.end.zones.borrow().as_ref().is_some_and(|known| Scope::is_internet(name, known)))
-    }
-
     /// Has a connector of the exit resolve a name.
     pub(crate) async fn query_exit(&self, name: &str, dns_type: u16) -> Result<QueryAnswer, Error> {
         let exit = self.exit().ok_or_else(|| Error::NotPrivate(name.to_owned()))?.to_owned();

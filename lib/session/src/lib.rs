@@ -393,7 +393,7 @@ impl Client {
         let passed = self.passed_on(host).await;
         if !passed.is_empty()
             && let Err(error) = self.lookup(host, false).await
-            && self.may_fall_back(&error).await
+            && self.may_pass_on(host, &error).await
         {
             text.push_str(passed);
         }

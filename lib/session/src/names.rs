@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use selvedge_link::end::stored_brokers;
 use selvedge_link::state::State;
-use selvedge_proto::control::{BrokerList, QueryAnswer, RecordType};
+use selvedge_proto::control::{BrokerList, QueryAnswer, RecordType, Zones};
 use selvedge_proto::outbound::Proxy;
 use selvedge_types::name::Host;
 
@@ -54,6 +54,15 @@ impl Client {
         }
     }
 
+    /// The same for a name of [`Scope::Pass`]. Some of these stay private during an outage.
+    pub async fn may_pass_on(&self, name: &str, error: &Error) -> bool {
+        if matches!(error, Error::NoSuchName { .. } | Error::NotPrivate(_)) {
+            return true;
+        }
+        let is_pinned = self.read_zones(|known| Scope::is_pinned(name, known, self.1.is_some())).await;
+        is_pinned != Some(true) && self.may_fall_back(error).await
+    }
+
     /// The name whose IPv4 address has this number, if it exists for the caller.
     pub(crate) async fn numbered(&self, number: u32) -> Result<Option<String>, Error> {
         let _turn = self.0.turns.take(self.lane()).await;
@@ -72,14 +81,15 @@ impl Client {
         {
             return Ok(scope != Scope::Public);
         }
-        // Without zones, brokers are asked about every name.
-        Ok(self.zones().await?.known().is_none_or(|known| Scope::of(name, &known, false) != Scope::Public))
+        // Without current zones, brokers are asked about every name.
+        let status = self.zones().await?;
+        Ok(status.is_remembered || status.known().is_none_or(|known| Scope::of(name, &known, false) != Scope::Public))
     }
 
     /// The zones in which names without a dot are looked for.
     pub async fn search_zones(&self) -> Vec<String> {
         match self.own() {
-            Ok(own) => own.end.zones.borrow().as_ref().map(|known| known.search.clone()).unwrap_or_default(),
+            Ok(own) => own.end.read_zones(|known| known.search.clone()).unwrap_or_default(),
             Err(_) => self.status().await.map(|status| status.search).unwrap_or_default(),
         }
     }
@@ -87,16 +97,7 @@ impl Client {
     /// Who answers programs that ask about a name. Never brokers for their own names, which this client needs to find
     /// them.
     pub async fn scope(&self, name: &str) -> Scope {
-        let scope = match self.source().await {
-            Ok(Source::Own(own)) => {
-                own.end.zones.borrow().as_ref().map(|known| Scope::of(name, known, self.1.is_some()))
-            }
-            Ok(Source::Guest) => {
-                let current = self.status().await.ok().and_then(Status::known);
-                current.or_else(|| self.0.borrowed_zones.lock().clone()).map(|known| Scope::of(name, &known, false))
-            }
-            Err(_) => None,
-        };
+        let scope = self.read_zones(|known| Scope::of(name, known, self.1.is_some())).await;
         scope.filter(|scope| *scope != Scope::Public && !self.is_broker(name)).unwrap_or(Scope::Public)
     }
 
@@ -122,5 +123,15 @@ impl Client {
         let mut all: Vec<String> = brokers.chain(self.0.options.via.values()).cloned().collect();
         all.extend(all.iter().find_map(|address| Proxy::known(address)).map(|proxy| proxy.address().to_owned()));
         all
+    }
+
+    /// Reads the newest zones that this process can get, even if they are from before a restart.
+    async fn read_zones<T>(&self, read: impl FnOnce(&Zones) -> T) -> Option<T> {
+        let current = match self.source().await {
+            Ok(Source::Own(own)) => return own.end.read_zones(read),
+            Ok(Source::Guest) => self.status().await.ok().and_then(Status::known),
+            Err(_) => None,
+        };
+        current.or_else(|| self.0.borrowed_zones.lock().clone()).as_ref().map(read)
     }
 }

@@ -43,8 +43,14 @@ impl Scope {
         }
     }
 
+    /// Returns true if a name of [`Self::Pass`] must not go to other name servers while no broker is attached. Only a
+    /// zone can permit that for a client, whose network may be anybody's; a site's name servers are its own.
+    pub(crate) fn is_pinned(name: &str, known: &Zones, is_shared: bool) -> bool {
+        Self::is_internet(name, known) || (!is_shared && !known.zones.iter().any(|zone| is_in_zone(name, zone)))
+    }
+
     /// Returns true if a name is that of an internet application.
-    pub(crate) fn is_internet(name: &str, known: &Zones) -> bool {
+    fn is_internet(name: &str, known: &Zones) -> bool {
         known.internet.iter().any(|host| host.strip_prefix("*.").map_or(host == name, |domain| is_below(name, domain)))
     }
 }
@@ -69,6 +75,26 @@ mod tests {
             ("notcorp.test", Scope::Public),
         ] {
             assert_eq!(Scope::of(name, &known, false), scope, "{name}");
+        }
+    }
+
+    #[test]
+    fn only_a_zone_lets_a_client_pass_private_names_on_during_an_outage() {
+        let known = Zones {
+            zones: vec!["internal".into(), "old.test".into()],
+            pass: vec!["old.test".into()],
+            wildcards: vec!["corp.test".into(), "crm.test".into()],
+            internet: vec!["*.crm.test".into()],
+            ..Zones::default()
+        };
+        for (name, for_client, for_site) in [
+            ("wiki.corp.test", true, false),
+            ("eu.crm.test", true, true),
+            ("wiki.old.test", false, false),
+            ("host.docker.internal", false, false),
+        ] {
+            let pinned = [false, true].map(|is_shared| Scope::is_pinned(name, &known, is_shared));
+            assert_eq!(pinned, [for_client, for_site], "{name}");
         }
     }
 }

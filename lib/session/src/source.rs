@@ -539,13 +539,15 @@ impl Own {
     }
 
     pub(super) fn status(&self) -> Status {
-        let zones = self.end.zones.borrow().clone();
+        let is_received = self.end.zones.borrow().is_some();
+        let zones = self.end.read_zones(Clone::clone);
         let expires_ms = self.end.identity.load().validity_ms().map_or(0, |(_, end_ms)| end_ms);
         Status {
             id: self.end.spiffe.to_string(),
             brokers: self.links.status(),
             overloaded: self.overloaded_brokers(),
             zones: zones.as_ref().map(|zones| zones.zones.clone()),
+            is_remembered: zones.is_some() && !is_received,
             pass: zones.as_ref().map(|zones| zones.pass.clone()).unwrap_or_default(),
             wildcards: zones.as_ref().map(|zones| zones.wildcards.clone()).unwrap_or_default(),
             networks: zones.as_ref().map(|zones| zones.networks.clone()).unwrap_or_default(),

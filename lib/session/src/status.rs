@@ -25,8 +25,11 @@ pub struct Status {
     /// Names of those that have refused it a session for load within the last minute.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub overloaded: Vec<String>,
-    /// The private zones; `None` until a broker has sent them.
+    /// The private zones; `None` if no broker has ever sent them.
     pub zones: Option<Vec<String>>,
+    /// The zones, names and networks are from before the client's start, and may be out of date.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_remembered: bool,
     /// Those of the zones that are set to `pass`.
     #[serde(default)]
     pub pass: Vec<String>,
@@ -218,6 +221,9 @@ impl fmt::Display for Status {
             writeln!(f, "update       version {} is available: {}", update.version, update.url)?;
         }
         match &self.zones {
+            Some(zones) if self.is_remembered => {
+                writeln!(f, "zones        {} (from the last connection)", zones.join(" "))?;
+            }
             Some(zones) => writeln!(f, "zones        {}", zones.join(" "))?,
             None => writeln!(f, "zones        not received yet")?,
         }

@@ -71,6 +71,11 @@ impl Exit {
     }
 }
 
+/// Installs the firewall table alone.
+pub(super) fn block(device: &str, open: &Exemptions) -> io::Result<()> {
+    nft(&firewall(device, std::iter::empty(), open))
+}
+
 /// Checks that the firewall can be set up.
 pub(super) fn check() -> io::Result<()> {
     nft("list tables")

@@ -198,6 +198,10 @@ impl Machine for Linux {
         self.exit.keep(&self.profile.device(), open, &gateways())
     }
 
+    fn block(open: &Exemptions) -> io::Result<()> {
+        super::exit::block(Self::DEVICE, open)
+    }
+
     fn is_blocking() -> bool {
         super::exit::is_blocking()
     }

@@ -46,7 +46,7 @@ fn an_internet_application_sees_the_connector_and_never_the_laptop_of_a_permitte
 #[test]
 fn nothing_leaks_past_an_exit_whatever_is_killed_and_down_restores_the_machine() {
     let test = "exits::nothing_leaks_past_an_exit_whatever_is_killed_and_down_restores_the_machine";
-    let Some(mut world) = World::with_exit(test, "") else { return };
+    let Some(mut world) = World::with_exit(test, "name_servers = ['198.51.100.53']") else { return };
     udp_echo(&format!("{PUBLIC}:7"));
     udp_echo(&format!("[{PUBLIC_V6}]:7"));
     let machine =
@@ -104,6 +104,18 @@ fn nothing_leaks_past_an_exit_whatever_is_killed_and_down_restores_the_machine()
 
     world.client_says("down", "no longer blocked");
     assert_eq!(machine(), before);
+
+    // As at boot.
+    world.client_says("block", "");
+    assert_eq!(machine(), before);
+    world.client_says("block --exit out", "");
+    capture.take();
+    assert_no_leak("before the client has started");
+    world.run("ann", "up --exit out");
+    wait_for_page("-4 news.example", EXIT);
+    world.deployment.stop("up");
+    world.client_says("down", "no longer blocked");
+    assert_eq!(machine(), before);
     assert!(curl("-4 news.example").contains(HOTEL));
 }
 
@@ -134,6 +146,11 @@ fn an_exit_reaches_nothing_private_and_ends_with_its_permit() {
         assert_fails(&format!("--resolve news.example:80:{address} news.example"));
     }
     assert_eq!(on("laptop", "dig +short rebound.test wiki.internal nat64.test AAAA").1, "");
+    // The connector uses its machine's DNS servers, which may know internal names.
+    assert_eq!(on("laptop", "dig +short txt.test TXT").1, "");
+    for name in ["rebound.test", "missing.test"] {
+        works("laptop", &format!("dig {name}"), "status: NOERROR");
+    }
     let position = || {
         let position = world.deployment.get("cluster")["position"].take();
         position.as_str().and_then(|it| it.rsplit('-').next()?.parse::<usize>().ok()).expect("a position")

@@ -223,7 +223,7 @@ impl Link {
             Message::Branding(branding) => drop(end.branding.send_replace(branding)),
             Message::LoginStatus(status) => drop(end.login.send_replace(Some(status))),
             Message::Posture(posture) => drop(end.posture.send_replace(Some(Told::new(self.broker.node, posture)))),
-            Message::Zones(zones) => drop(end.zones.send_replace(Some(zones))),
+            Message::Zones(zones) => end.take_zones(zones),
             Message::UpdateOffer(offer) => {
                 *self.update_offer.lock() = offer;
                 end.updates.changed.notify_one();

@@ -95,11 +95,7 @@ impl<'a> Question<'a> {
         match found {
             Ok(Some(records)) => Some(self.response(ResponseCode::NoError, records)),
             Ok(None) if scope == Scope::Pass => None,
-            Err(error)
-                if scope == Scope::Pass && !client.is_pinned(&self.name) && client.may_fall_back(&error).await =>
-            {
-                None
-            }
+            Err(error) if scope == Scope::Pass && client.may_pass_on(&self.name, &error).await => None,
             Ok(None) => Some(self.refusal(ResponseCode::NXDomain)),
             Err(_) => Some(self.refusal(ResponseCode::ServFail)),
         }
@@ -122,9 +118,7 @@ impl<'a> Question<'a> {
                 Ok(None) => {}
                 Ok(answer) => return answer,
                 // The public address would lead around the brokers.
-                Err(error)
-                    if scope != Scope::Pass || client.is_pinned(&target) || !client.may_fall_back(&error).await =>
-                {
+                Err(error) if scope != Scope::Pass || !client.may_pass_on(&target, &error).await => {
                     return Some(self.refusal(ResponseCode::ServFail));
                 }
                 Err(_) => {}
