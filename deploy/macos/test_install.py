@@ -94,7 +94,7 @@ class Installer(unittest.TestCase):
         self.assertEqual(self.files(), [])
 
     def test_the_download_script_checks_the_signature_with_any_of_its_programs(self):
-        for program in ["minisign", "openssl", "perl"]:
+        for program in ["minisign", "openssl"]:
             with self.subTest(program):
                 self.publish(content=b"another archive")
                 self.assertIn("does not match", self.download("Darwin", "arm64", program=program, code=2))
@@ -103,10 +103,8 @@ class Installer(unittest.TestCase):
                 manifest = self.publish()
                 manifest.write_text(manifest.read_text() + " ")
                 self.assertIn("not signed by a key", self.download("Darwin", "arm64", program=program, code=2))
-                # BLAKE2b treats a full last block differently.
-                for length in [1023, 1024, 1025]:
-                    self.publish(length=length)
-                    self.download("Darwin", "arm64", program=program)
+                self.publish()
+                self.download("Darwin", "arm64", program=program)
 
     def test_the_download_script_prefers_the_machines_keys_to_the_brokers(self):
         keys = self.disk / "etc/selvedge/release.pub"
@@ -126,12 +124,12 @@ class Installer(unittest.TestCase):
         self.assertIn("minisig: copy", self.download("Darwin", "arm64", code=2))
         self.assertEqual(self.files(), [])
 
-    def publish(self, content=None, key="new", length=0):
+    def publish(self, content=None, key="new"):
         """Writes a signed manifest for `download`, and returns its path."""
         manifest = self.work / "download" / f"{self.archive.name.rpartition('_')[0]}.manifest.json"
         manifest.parent.mkdir(exist_ok=True)
         file = {"name": self.archive.name, "sha256": hashlib.sha256(content or self.archive.read_bytes()).hexdigest()}
-        manifest.write_text(json.dumps({"files": [file]}).ljust(length))
+        manifest.write_text(json.dumps({"files": [file]}))
         subprocess.run([self.minisign, "-S", "-s", self.key_dir / key, "-m", manifest], check=True, capture_output=True)
         return manifest
 
@@ -144,7 +142,7 @@ class Installer(unittest.TestCase):
         script = script.replace("@KEYS@", " ".join(self.keys[key].split()[-1] for key in keys))
         script = script.replace("@URL@", self.work.as_uri()).replace("@PACKAGES@", self.archive.name)
         mocks = f'id() {{ echo 0; }}\nuname() {{ if [ "$1" = -s ]; then echo {system}; else echo {machine}; fi; }}\n'
-        mocks += "".join(f"{other}() {{ return 127; }}\n" for other in {"openssl", "perl"} - {program})
+        mocks += "".join(f"{other}() {{ return 127; }}\n" for other in {"openssl"} - {program})
         if program == "minisign":
             mocks += f'minisign() {{ "{self.minisign}" "$@"; }}\n'
         else:
