@@ -90,7 +90,6 @@ impl Guide {
 
 pub(super) const GITHUB: &str = "GitHub";
 const SAML: &str = "SAML 2.0";
-const TLS: (&str, &str) = ("tls", "true");
 const CREATE_USERS: (&str, &str) = ("create_users", "true");
 
 static GUIDES: [Guide; 20] = [
@@ -243,7 +242,7 @@ static GUIDES: [Guide; 20] = [
         topic: Topic::Receiver,
         vendor: "Splunk",
         steps: &["Create a token for the HTTP Event Collector, and copy it into this form."],
-        preset: &[("protocol", "hec"), ("address", "http-inputs-STACK.splunkcloud.com:443"), ("format", "ocsf"), TLS],
+        preset: &[("protocol", "hec"), ("address", "http-inputs-STACK.splunkcloud.com:443"), ("format", "ocsf")],
     },
     Guide {
         topic: Topic::Receiver,
@@ -252,36 +251,36 @@ static GUIDES: [Guide; 20] = [
             "Create an API key, and copy it into this form.",
             "Use the log intake host of your Datadog site, such as datadoghq.eu.",
         ],
-        preset: &[("protocol", "datadog"), ("address", "http-intake.logs.datadoghq.com:443"), ("format", "json"), TLS],
+        preset: &[("protocol", "datadog"), ("address", "http-intake.logs.datadoghq.com:443"), ("format", "json")],
     },
     Guide {
         topic: Topic::Receiver,
         vendor: "Elasticsearch",
         steps: &["Create an API key with the privileges create_doc and auto_configure, and copy its encoded form."],
-        preset: &[("protocol", "elasticsearch"), ("format", "json"), TLS],
+        preset: &[("protocol", "elasticsearch"), ("format", "json")],
     },
     Guide {
         topic: Topic::Receiver,
         vendor: "OpenTelemetry",
         steps: &["Enable OTLP over HTTP in the collector, usually on port 4318, with a persistent queue."],
-        preset: &[("protocol", "otlp"), ("format", "ocsf"), TLS],
+        preset: &[("protocol", "otlp"), ("format", "ocsf")],
     },
     Guide {
         topic: Topic::Receiver,
         vendor: "Kafka",
         steps: &["Create the topic with message.timestamp.type=LogAppendTime, and a user who may write to it."],
-        preset: &[("protocol", "kafka"), ("topic", "selvedge-audit"), ("format", "ocsf"), TLS],
+        preset: &[("protocol", "kafka"), ("topic", "selvedge-audit"), ("format", "ocsf")],
     },
     Guide {
         topic: Topic::Receiver,
         vendor: "Syslog",
         steps: &["Accept RFC 5424 over TCP, with TLS usually on port 6514."],
-        preset: &[("format", "json"), TLS],
+        preset: &[("format", "json")],
     },
     Guide {
         topic: Topic::Receiver,
         vendor: "HTTP",
         steps: &["Accept POST requests with one record per line. Any 2xx status acknowledges the whole request."],
-        preset: &[("protocol", "https"), ("format", "json"), TLS],
+        preset: &[("protocol", "https"), ("format", "json")],
     },
 ];

@@ -55,7 +55,7 @@ impl Lab {
         let scim = Api::new(pin.parse()?, self.cli.create_directory("chaos").await?)?;
         let directory = self.push_users(scim, owner).await?;
         let own = format!(
-            "{policy}\n---\n{{kind: Receiver, name: {RECEIVER}, address: '{}', format: json}}\n---\nkind: Policy\nname: {REVOKED}\n\
+            "{policy}\n---\n{{kind: Receiver, name: {RECEIVER}, address: '{}', tls: false, format: json}}\n---\nkind: Policy\nname: {REVOKED}\n\
              cedar: 'forbid(principal in Group::\"{REVOKED}\", action == Action::\"connect\", resource);'\n",
             self.network.receiver()
         );

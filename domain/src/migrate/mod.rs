@@ -65,5 +65,6 @@ pub(crate) fn raise(draft: &mut Draft, cluster: Cluster, version: u32) {
     }
     if before < 6 {
         version_6::widen(draft);
+        version_6::keep_plain_receivers(draft);
     }
 }

@@ -328,3 +328,19 @@ fn a_command_of_an_earlier_release_creates_the_id_that_it_had() {
     assert_eq!((policy::revision(&replica.state), replica.state.position()), (earlier + 2, had));
     assert!(replica.state.at_revision(earlier).is_some());
 }
+
+#[test]
+fn a_receiver_without_tls_keeps_getting_records_and_says_so() {
+    let mut replica = crate::testing::Replica::new();
+    for fields in
+        ["name: a, address: 'a.test:514'", "name: b, address: 'b.test:1', tls: true", "name: c, address: '[::1]:1'"]
+    {
+        let puts = crate::testing::objects(&format!("{{kind: Receiver, {fields}}}"));
+        replica.done(replica.owner(), crate::testing::apply(puts));
+    }
+    let mut state = replica.state;
+    let cluster = state.cluster().unwrap();
+    state.put(&crate::rows::Cluster { version: 5, ..cluster });
+    let tls = Vec::from_iter(state.migrated().rows::<crate::rows::Receiver>().map(|row| row.spec().tls));
+    assert_eq!(tls, [Some(false), Some(true), None]);
+}

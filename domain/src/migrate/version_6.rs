@@ -11,8 +11,8 @@ use crate::decide::Draft;
 use crate::decide::register::{self, binding};
 use crate::policy::Effects;
 use crate::register::{NamingObject, Usage, Written, is_same_name};
-use crate::rows::{Bar, Holder, HolderKind, Reference, Revision, Succession};
-use crate::spec::Expected;
+use crate::rows::{Bar, Holder, HolderKind, Receiver, Reference, Revision, Succession};
+use crate::spec::{self, Expected};
 use crate::state::{IndexKey, Shared, Table, decoded};
 use crate::{Id, State, sha256};
 
@@ -110,6 +110,16 @@ pub(super) fn widen(draft: &mut Draft) {
             if object != old {
                 store(draft, object);
             }
+        }
+    }
+}
+
+/// Earlier versions used TLS only if asked to. A receiver that does not expect it would get no more records.
+pub(super) fn keep_plain_receivers(draft: &mut Draft) {
+    for row in Vec::from_iter(draft.state.rows::<Receiver>()) {
+        let stored = row.spec();
+        if stored.tls.is_none() && stored.tls_ca.is_empty() && !stored.is_loopback() {
+            draft.put_unrevised(&Receiver::new(row.id(), &spec::Receiver { tls: Some(false), ..stored }));
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::IpAddr;
 
 use jiff::Timestamp;
 use prost::bytes::{Buf, BufMut};
@@ -39,10 +40,10 @@ pub struct Receiver {
     #[schema(value_type = Format)]
     #[prost(enumeration = "Format", tag = "6")]
     pub format: i32,
-    /// Use TLS, and trust the broker's system CAs unless `tls_ca` is set.
-    #[serde(default, skip_serializing_if = "is_default")]
-    #[prost(bool, tag = "7")]
-    pub tls: bool,
+    /// Use TLS, and trust the broker's system CAs unless `tls_ca` is set. If omitted: true, except for a loopback address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[prost(bool, optional, tag = "7")]
+    pub tls: Option<bool>,
     /// PEM certificate chain that brokers present to the receiver.
     #[serde(default, skip_serializing_if = "is_default")]
     #[prost(string, tag = "8")]
@@ -127,7 +128,8 @@ impl Receiver {
 
     /// Returns true if secrets entered for one of the two could end up elsewhere with the other.
     pub fn leads_elsewhere(&self, other: &Self) -> bool {
-        let target = |of: &Self| (of.address.clone(), of.tls_ca.clone(), of.tls_name.clone(), of.tls, of.protocol);
+        let target =
+            |of: &Self| (of.address.clone(), of.tls_ca.clone(), of.tls_name.clone(), of.uses_tls(), of.protocol);
         target(self) != target(other) || self.secret_headers().ne(other.secret_headers())
     }
 
@@ -147,7 +149,15 @@ impl Receiver {
 
     /// Returns true if brokers connect to the receiver over TLS.
     pub fn uses_tls(&self) -> bool {
-        self.tls || !self.tls_ca.is_empty()
+        !self.tls_ca.is_empty() || self.tls.unwrap_or_else(|| !self.is_loopback())
+    }
+
+    /// Returns true if every host in `address` is the broker's own machine.
+    pub fn is_loopback(&self) -> bool {
+        self.address.split(',').all(|address| {
+            let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim().trim_matches(['[', ']']);
+            host.eq_ignore_ascii_case("localhost") || host.parse::<IpAddr>().is_ok_and(|host| host.is_loopback())
+        })
     }
 }
 
@@ -402,6 +412,20 @@ mod tests {
         assert!(!String::from_utf8_lossy(&encoded).contains("hunter2"));
         assert_eq!(Receiver::decode(&encoded[..]).unwrap().token, Some(SecretText::SEALED));
         assert!(!format!("{receiver:?}").contains("hunter2"));
+    }
+
+    #[test]
+    fn tls_is_used_unless_the_address_is_loopback_or_it_is_switched_off() {
+        let receiver = |address: &str, tls| Receiver { address: address.to_owned(), tls, ..Receiver::default() };
+        for address in ["siem.test:443", "10.0.0.1:514", "localhost.test:514", "127.0.0.1:9092,kafka.test:9092"] {
+            assert!(receiver(address, None).uses_tls(), "{address}");
+            let plain = Receiver::decode(&receiver(address, Some(false)).encode_to_vec()[..]).unwrap();
+            assert!(!plain.uses_tls() && plain.leads_elsewhere(&receiver(address, None)), "{address}");
+            assert!(!receiver(address, Some(true)).leads_elsewhere(&receiver(address, None)), "{address}");
+        }
+        for address in ["localhost:514", "127.0.0.2:514", "[::1]:514", "127.0.0.1:9092, [::1]:9092"] {
+            assert!(!receiver(address, None).uses_tls() && receiver(address, Some(true)).uses_tls(), "{address}");
+        }
     }
 
     #[test]

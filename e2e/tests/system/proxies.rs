@@ -234,7 +234,7 @@ fn brokers_reach_identity_providers_and_receivers_through_a_proxy() {
     };
     wait("the cluster's first key", || deployment.apply(&directory("idp.cloud.test")).status.success());
     deployment.apply_lines(&format!(
-        "{{kind: Receiver, name: syslog, address: 'siem.cloud.test:514', format: json}}
+        "{{kind: Receiver, name: syslog, address: 'siem.cloud.test:514', tls: false, format: json}}
          {{kind: Receiver, name: hec, address: 'siem.cloud.test:8088', protocol: hec, format: json, tls: true, tls_ca: {ca}, token: {{env: SECRET}}}}"
     ));
     let mut waiting = vec!["hec", "syslog"];

@@ -188,7 +188,9 @@ mod tests {
         };
         let ca = rcgen::generate_simple_self_signed(vec!["siem.test".to_owned()]).unwrap();
         assert!(wrong(&|r| r.tls_ca = "siem.pem".to_owned(), None).contains("`tls_ca` is not a certificate"));
-        assert!(wrong(&|r| r.tls_name = "siem.test".to_owned(), None).contains("TLS is not used"));
+        assert!(
+            wrong(&|r| (r.tls, r.tls_name) = (Some(false), "siem.test".to_owned()), None).contains("TLS is not used")
+        );
         assert!(wrong(&|r| (r.tls_ca, r.tls_name) = (ca.cert.pem(), "a b".to_owned()), None).contains("`a b`"));
         let certified = |r: &mut Receiver| (r.tls_ca, r.tls_certificate) = (ca.cert.pem(), ca.cert.pem());
         assert!(wrong(&certified, None).contains("without `tls_key`"));
@@ -200,7 +202,7 @@ mod tests {
     #[tokio::test]
     async fn idle_connections_are_kept_alive() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let dialer = Dialer::new(&Receiver::default(), None).unwrap();
+        let dialer = Dialer::new(&Receiver { tls: Some(false), ..Receiver::default() }, None).unwrap();
         let stream = dialer.dial(&listener.local_addr().unwrap().to_string()).await.unwrap();
         assert!(matches!(&stream, Stream::Plain(socket) if SockRef::from(socket).keepalive().unwrap()));
     }

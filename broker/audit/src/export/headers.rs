@@ -6,7 +6,7 @@ use reqwest::header::{HeaderName, HeaderValue};
 use selvedge_domain::spec::{Protocol, Receiver};
 use zeroize::Zeroizing;
 
-use super::{Error, is_loopback};
+use super::Error;
 
 const HEADERS_MAX: usize = 16;
 const HEADER_BYTES_MAX: usize = 1_024;
@@ -73,8 +73,8 @@ pub(super) fn check(receiver: &Receiver, has_token: bool, has_password: bool) ->
             "has a mistyped placeholder: write exactly `{token}` or `{password}`"
         } else if !is_secret && CREDENTIALS.iter().any(|ending| lower.ends_with(ending)) {
             "would be stored unencrypted: write `{token}` in its value, and enter the secret as `token`"
-        } else if is_secret && !receiver.uses_tls() && !is_loopback(&receiver.address) {
-            "would be sent unencrypted: set `tls: true` or `tls_ca`"
+        } else if is_secret && !receiver.uses_tls() && !receiver.is_loopback() {
+            "would be sent unencrypted: remove `tls: false`"
         } else if !seen.insert(lower) {
             "appears twice"
         } else {
@@ -98,7 +98,7 @@ mod tests {
 
     fn receiver(name: &str, value: &str) -> Receiver {
         let headers = [(name.to_owned(), value.to_owned()), ("x-tenant".to_owned(), "a".to_owned())].into();
-        Receiver { protocol: Protocol::Otlp.into(), tls: true, headers, ..Receiver::default() }
+        Receiver { protocol: Protocol::Otlp.into(), headers, ..Receiver::default() }
     }
 
     #[test]
@@ -106,7 +106,9 @@ mod tests {
         let receiver = receiver("Authorization", "Key {token}:{password}");
         assert_eq!(check(&receiver, true, true), Ok(()));
         assert_eq!(build(&receiver, Some("a"), Some("b")).unwrap()[0].1, "Key a:b");
-        assert!(check(&Receiver { tls: false, ..receiver }, true, true).unwrap_err().contains("sent unencrypted"));
+        assert!(
+            check(&Receiver { tls: Some(false), ..receiver }, true, true).unwrap_err().contains("sent unencrypted")
+        );
     }
 
     #[test]

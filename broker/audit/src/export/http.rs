@@ -181,7 +181,7 @@ mod tests {
         selvedge_e2e::use_own_loopback();
         let listener = TcpListener::bind(selvedge_e2e::free_ports::<1>()[0]).await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let dialer = Dialer::new(&Receiver::default(), None).unwrap();
+        let dialer = Dialer::new(&Receiver { tls: Some(false), ..Receiver::default() }, None).unwrap();
         let mut http = Http::connect(&dialer, &address, None, Vec::new()).await.unwrap();
         drop(listener);
         let error = http.post("/hooks/secret", "text/plain", Bytes::new()).await.err().unwrap();

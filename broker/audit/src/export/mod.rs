@@ -27,7 +27,6 @@ mod tls_name;
 mod trial;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -365,7 +364,7 @@ pub fn check(
     has_password: bool,
 ) -> Result<(), String> {
     if receiver.address.contains('/') {
-        return Err("`address` must be `host:port`; use `tls` and `path` for the rest of a URL".to_owned());
+        return Err("`address` must be `host:port`; use `path` for the rest of a URL".to_owned());
     }
     Encoder::new(receiver, "-", &[]).map_err(|error| error.to_string())?;
     receiver.address.split(',').try_for_each(guard::check_literal).map_err(|error| format!("`address`: {error}"))?;
@@ -380,15 +379,10 @@ pub fn check(
     if receiver.protocol() == Protocol::Datadog && !has_token {
         return Err("`token`, the API key, is required for `protocol: datadog`".to_owned());
     }
-    if has_token && !receiver.uses_tls() && !is_loopback(&receiver.address) {
-        return Err("`token` would be sent unencrypted: set `tls: true` or `tls_ca`".to_owned());
+    if has_token && !receiver.uses_tls() && !receiver.is_loopback() {
+        return Err("`token` would be sent unencrypted: remove `tls: false`".to_owned());
     }
     Dialer::new(receiver, tls_key).map(drop).map_err(|error| error.text())
-}
-
-fn is_loopback(address: &str) -> bool {
-    let host = dial::host(address);
-    host.eq_ignore_ascii_case("localhost") || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
 /// Why a connection to a receiver ended, or could not be made.

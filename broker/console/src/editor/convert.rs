@@ -33,6 +33,7 @@ impl ObjectForm {
                 json["everybody"] = is_for_everybody(rule).into();
                 json["everything"] = is_for_everything(rule).into();
             }
+            Object::Receiver(receiver) => json["tls"] = receiver.tls.map(|tls| tls.to_string()).into(),
             Object::Posture(profile) => json["files"] = profile.files.iter().map(|file| file.path.as_str()).collect(),
             _ => {}
         }
@@ -45,6 +46,9 @@ impl ObjectForm {
         let blame = |error: serde_json::Error| values.wrong_type(self.layout, &error);
         check_object(values.one("name"))
             .map_err(|error| Mistake::at("name", crate::frame::plain(&error.to_string())))?;
+        if self.kind == Kind::Receiver {
+            json["tls"] = values.one("tls").parse::<bool>().ok().into();
+        }
         if self.kind == Kind::Policy {
             let rule: Option<Rule> = serde_json::from_value(json["rule"].take()).map_err(blame)?;
             let waits_for = json["waits_for"].take();

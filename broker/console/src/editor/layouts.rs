@@ -685,7 +685,12 @@ const RECEIVER: Layout = &[
                 "",
             ),
             required("address", "Address", Text, "host:port"),
-            optional("tls", "Use TLS", Flag, ""),
+            optional(
+                "tls",
+                "Encryption",
+                Choice(&[("", "TLS, except to a loopback address"), ("true", "Always TLS"), ("false", "None")]),
+                "",
+            ),
             optional("token", "Token or API key", Secret, ""),
             optional(
                 "format",

@@ -156,8 +156,8 @@ pub(super) fn check(receiver: &Receiver) -> Result<(), String> {
     if protocol == Protocol::Elasticsearch {
         elasticsearch::check(&receiver.path)?;
     }
-    if !receiver.user.is_empty() && !receiver.uses_tls() && !super::is_loopback(&receiver.address) {
-        return Err("`password` would be sent unencrypted: set `tls: true` or `tls_ca`".to_owned());
+    if !receiver.user.is_empty() && !receiver.uses_tls() && !receiver.is_loopback() {
+        return Err("`password` would be sent unencrypted: remove `tls: false`".to_owned());
     }
     Ok(())
 }
