@@ -11,6 +11,9 @@ use crate::spec::{Key, Kind, Object};
 const ALWAYS: [Kind; 7] =
     [Kind::Region, Kind::Zone, Kind::ConnectorGroup, Kind::SegmentGroup, Kind::Segment, Kind::Policy, Kind::Receiver];
 
+/// Kinds that no rollback restores, because earlier versions of their secrets are not kept.
+const IRREVERSIBLE: [Kind; 3] = [Kind::Receiver, Kind::Channel, Kind::Directory];
+
 /// The keys of the objects that pruning can delete.
 pub fn keys(objects: &[Object]) -> Vec<Key> {
     objects.iter().filter(|object| !object.is_published()).map(Object::key).collect()
@@ -44,7 +47,7 @@ pub fn missing(there: &[Key], given: &[Key]) -> Vec<Key> {
     there.iter().filter(|key| kinds.contains(&key.kind) && !names.contains(&folded(key))).cloned().collect()
 }
 
-/// Why a deletion needs confirmation: it removes more than half of the objects of a kind. None if it does not.
+/// Why a deletion needs confirmation: it removes more than half of the objects of a kind, or cannot be undone. None otherwise.
 pub fn doubt(there: &[Key], gone: &[Key]) -> Option<String> {
     let count = |keys: &[Key]| {
         let mut counts = BTreeMap::<Kind, usize>::new();
@@ -54,10 +57,12 @@ pub fn doubt(there: &[Key], gone: &[Key]) -> Option<String> {
     let all = count(there);
     let most = count(gone).into_iter().filter_map(|(kind, gone)| {
         let all = all.get(&kind).copied().unwrap_or_default();
-        (2 * gone > all).then(|| format!("{gone} of {all} objects of kind {kind:?}"))
+        (2 * gone > all && !IRREVERSIBLE.contains(&kind)).then(|| format!("{gone} of {all} objects of kind {kind:?}"))
     });
-    let most: Vec<String> = most.collect();
-    (!most.is_empty()).then(|| format!("this would delete {}", most.join(", ")))
+    let irreversible = gone.iter().filter(|key| IRREVERSIBLE.contains(&key.kind));
+    let irreversible = irreversible.map(|key| format!("{:?} `{}` (no rollback restores it)", key.kind, key.name));
+    let doubtful: Vec<String> = most.chain(irreversible).collect();
+    (!doubtful.is_empty()).then(|| format!("this would delete {}", doubtful.join(", ")))
 }
 
 fn folded(key: &Key) -> (Kind, String) {
@@ -78,5 +83,14 @@ mod tests {
         assert_eq!(doubt(&there, &there[..2]), None);
         assert_eq!(doubt(&there, &there[1..]).unwrap(), "this would delete 3 of 4 objects of kind Zone");
         assert_eq!(doubt(&[], &[]), None);
+    }
+
+    #[test]
+    fn deleting_an_object_that_no_rollback_restores_needs_confirmation() {
+        for kind in IRREVERSIBLE {
+            let there = ["a", "b", "c"].map(|name| Key { kind, name: name.to_owned() });
+            let expected = format!("this would delete {kind:?} `a` (no rollback restores it)");
+            assert_eq!(doubt(&there, &there[..1]), Some(expected));
+        }
     }
 }

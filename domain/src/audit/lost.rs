@@ -50,11 +50,13 @@ fn listing(table: Table) -> Option<(&'static str, &'static [&'static str])> {
         T::Login | T::LoginCode | T::PortalToken | T::Readmission | T::RecentLogout | T::Token => return None,
         // Machines and device managers report them again.
         T::Availability | T::DeviceFacts | T::Inventory | T::Location | T::OfflineGrant | T::Sighting => return None,
+        // Replayed or listed by `evidence::destinations`.
+        T::Channel | T::Receiver => return None,
         // No change to these takes anybody's access away.
-        T::Address | T::Channel | T::Client | T::ClientOutcomes | T::Cluster | T::Cursor | T::Idempotency => {
+        T::Address | T::Client | T::ClientOutcomes | T::Cluster | T::Cursor | T::Idempotency => {
             return None;
         }
-        T::LostIds | T::Managed | T::OpenAlert | T::Receiver | T::Region | T::Revision => {
+        T::LostIds | T::Managed | T::OpenAlert | T::Region | T::Revision => {
             return None;
         }
         T::Secret | T::SecretKey | T::UpdatePlan | T::WebCertificate => return None,

@@ -383,7 +383,7 @@ impl States<'_> {
     }
 }
 
-fn fields(event: &Event) -> Map<String, Value> {
+pub(crate) fn fields(event: &Event) -> Map<String, Value> {
     let Value::Object(mut fields) = json::row(event) else { return Map::new() };
     match event {
         // Policies decide by these.

@@ -3,6 +3,7 @@
 use serde::Deserialize as _;
 use serde_json::Value;
 
+use super::destinations::LaterDestinations;
 use super::people::LaterPeople;
 use super::saved::{self, Deleted, SavedChange, SavedEvent, SavedRecord, SavedRow};
 use crate::audit::{Change, lost};
@@ -18,6 +19,7 @@ pub(super) fn take(
     state: &State,
     beyond: &mut Beyond,
     people: &mut LaterPeople,
+    destinations: &mut LaterDestinations,
 ) -> serde_json::Result<bool> {
     if let Ok(event) = SavedEvent::deserialize(line) {
         if event.id > state.complete_upto() {
@@ -29,6 +31,7 @@ pub(super) fn take(
                 take_row(row, state, beyond);
             }
             event.read_people(state, people);
+            destinations.read_event(event.id, line);
         }
         return Ok(true);
     }
@@ -43,6 +46,7 @@ pub(super) fn take(
         if let Some(position) = change.position.filter(|at| change.outcome == "done" && *at > state.complete_upto()) {
             for one in saved::changes(line) {
                 people.read_change(position, &one);
+                destinations.read_change(position, &one);
                 // Many actions revoke, such as the one for everything that an administrator has created.
                 let kind = EnrolKind::named(&one.kind).filter(|_| one.new.get("revoked") == Some(&Value::Bool(true)));
                 let subject = kind.zip(one.id.parse().ok()).and_then(|(kind, id)| kind.subject(id));

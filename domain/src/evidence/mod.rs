@@ -3,6 +3,7 @@
 //! **Invariant:** whoever was denied at the loss is denied after the restore, or a listed change says why not.
 //! [`crate::audit::lost`] decides that for every table.
 
+pub mod destinations;
 mod lines;
 mod names;
 mod people;
@@ -18,19 +19,21 @@ use crate::{Id, State};
 pub struct Evidence {
     beyond: Beyond,
     people: people::LaterPeople,
+    destinations: destinations::LaterDestinations,
 }
 
 impl Evidence {
     /// Reads a later state.
     pub fn read_state(&mut self, saved: &State, later: &State) {
         state::read(saved, later, &mut self.beyond, &mut self.people);
+        self.destinations.read_state(saved, later);
     }
 
     /// Reads a line of `selvedge events --json`, or an audit record. Returns false if it is neither.
     ///
     /// **Errors** if the line may hide a revocation.
     pub fn read_line(&mut self, saved: &State, line: &serde_json::Value) -> serde_json::Result<bool> {
-        lines::take(line, saved, &mut self.beyond, &mut self.people)
+        lines::take(line, saved, &mut self.beyond, &mut self.people, &mut self.destinations)
     }
 
     /// Adds a revocation.
@@ -46,6 +49,7 @@ impl Evidence {
     /// What a restore of the saved state must replay or list.
     pub fn compare(mut self, saved: &State) -> Beyond {
         self.people.compare(saved, &mut self.beyond);
+        self.destinations.compare(saved, &mut self.beyond);
         // Several sources may know the same.
         let mut seen = std::collections::BTreeSet::new();
         self.beyond.revoked.retain(|it| seen.insert(*it));

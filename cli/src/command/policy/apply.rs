@@ -34,7 +34,7 @@ pub struct Apply {
     /// Delete every object, of any kind, that is missing from the files
     #[arg(long)]
     prune: bool,
-    /// Allow `--prune` to delete most or all objects of a kind
+    /// Allow `--prune` to delete receivers, channels, directories, or most objects of a kind
     #[arg(long, requires = "prune")]
     confirm_deletes: bool,
     /// Also remove the end dates, approvals, shorter lifetimes and denied members that the files omit

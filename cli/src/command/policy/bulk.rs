@@ -86,7 +86,7 @@ pub fn prunable(list: &selvedge_api::config::ObjectList) -> Vec<Object> {
 
 /// Returns the objects that `--prune` deletes.
 ///
-/// **Errors** if these are most objects of a kind, and not `confirmed`.
+/// **Errors** if these are most objects of a kind or cannot be restored, and not `confirmed`.
 pub fn pruned(before: &[Object], objects: &[Object], confirmed: bool) -> anyhow::Result<Vec<Key>> {
     let deletes = missing(before, objects);
     if let Some(doubt) = prune::doubt(&prune::keys(before), &deletes).filter(|_| !confirmed) {

@@ -11,12 +11,13 @@ use crate::decide::machines::readmission;
 use crate::decide::people::{access, account, bar};
 use crate::decide::{Draft, check_secret, cluster, forget_all, invalid};
 use crate::enrolled::Enrolled;
-use crate::event::{EpochBegan, Event, MembersChanged};
+use crate::event::{Deleted, EpochBegan, Event, MembersChanged};
+use crate::evidence::destinations::{self, Destination};
 use crate::id::Id;
 use crate::permission::Permission;
 use crate::rows::{
     AdminRole, Availability, Bar, Broker, Certificate, Client, Directory, EnrolKey, Group, Idempotency, LostIds,
-    Portal, Row as _, Token, User,
+    Portal, Row as _, Secret, Token, User,
 };
 use crate::state::{IndexKey, Table};
 
@@ -64,6 +65,8 @@ pub struct Beyond {
     pub left: Vec<(Id, Vec<Id>)>,
     /// End dates that were set, changed or removed.
     pub end_dates: Vec<crate::end_date::Saved>,
+    /// Log receivers and notification channels that differ, each with its replacement if it has one.
+    pub destinations: Vec<(destinations::Name, Option<Destination>)>,
     /// Certificates issued to identities that are not held, so that they need not enrol again.
     pub certificates: Vec<Certificate>,
     /// Descriptions of the changes that are not replayed, each with its position: see [`crate::audit::lost`].
@@ -245,11 +248,32 @@ fn apply_beyond(draft: &mut Draft, beyond: &Beyond) {
     crate::decide::people::end_date::restore(draft, &beyond.end_dates);
     crate::decide::machines::phone::restore(draft, &beyond.phones);
     crate::decide::policy::disabling::repeat(draft, &beyond.disabled_objects);
+    replace_destinations(draft, &beyond.destinations);
     for certificate in &beyond.certificates {
         if draft.state.row::<Certificate>(certificate.serial.as_bytes()).is_none() {
             draft.emit(Event::CertificatePut(certificate.clone()));
         }
     }
+}
+
+fn replace_destinations(draft: &mut Draft, later: &[(destinations::Name, Option<Destination>)]) {
+    if later.is_empty() {
+        return;
+    }
+    let saved = Destination::all(draft.state);
+    for (name, replacement) in later {
+        if let Some((id, _)) = saved.get(name) {
+            draft.emit(Event::Deleted(Deleted { table: name.0 as u32, id: Some(*id), name: name.1.clone() }));
+        }
+        if let Some(Destination { settings, secrets }) = replacement {
+            let id = draft.next_id();
+            draft.emit(settings.put_event(id));
+            for secret in secrets {
+                draft.emit(Event::SecretPut(Secret { object: id, ..secret.clone() }));
+            }
+        }
+    }
+    crate::decide::policy::revision::next(draft, "receivers and channels that changed after the backup");
 }
 
 /// Releases what is held.
