@@ -36,6 +36,9 @@ pub struct Enrolled {
     hold_ms: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     issuer_sealed: Option<String>,
+    /// For brokers: the public key that backups are encrypted to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub recovery_key: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     peers: Vec<PeerView>,
     /// For brokers: the roles in their row.
@@ -138,6 +141,7 @@ pub async fn answer(
         },
         hold_ms: cluster.hold_ms,
         issuer_sealed,
+        recovery_key: None,
         peers,
         roles: row.iter().flat_map(|row| row.roles().map(BrokerRole::name)).collect(),
     })

@@ -95,6 +95,7 @@ fn table(
     let sign_ins = Job::restarting("sign-in-revalidation", state, move |(it, stop)| login::recheck(it, interval, stop));
     let rollout_backup = Job::restarting("rollout-backup", jobs(), updates::back_up_on_request);
     let changes = Job::restarting("backup-changes", jobs(), move |jobs| backup::store_changes(jobs, is_test));
+    let audit_backup = Job::restarting("backup-audit", jobs(), move |jobs| backup::store_audit(jobs, is_test));
     let access = Job::restarting("access-records", jobs(), web::record_access_changes);
     let state = (jobs(), context.exporter.clone());
     let outages = Job::restarting("outage-records", state, |(jobs, exporter)| alerts::record_outages(jobs, exporter));
@@ -141,6 +142,7 @@ fn table(
         (&[WEB], Job::restarting("release-mirror", jobs(), web::mirror_releases)),
         (&[WEB, Issuer, Lease], Job::restarting("backups", jobs(), backup::schedule).overdue_after(BULK_ROUND_MAX)),
         (&[WEB, Issuer], changes.on(background::handle())),
+        (&[WEB, Issuer], audit_backup.on(background::handle()).overdue_after(BULK_ROUND_MAX)),
         (&[WEB, Issuer, Lease], rollout_backup.overdue_after(BULK_ROUND_MAX)),
     ]
 }

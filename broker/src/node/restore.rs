@@ -1,6 +1,6 @@
 //! Creates the data directory of the next epoch: from a backup, a snapshot, or from what is left of a cluster's brokers.
 //!
-//! **Invariant:** everything is read and checked before anything is written, and only the new directory is written,
+//! **Invariant:** the state is read and checked before anything is written, and only the new directory is written,
 //! which no broker opens before it is complete.
 
 mod revocations;
@@ -76,10 +76,8 @@ pub struct Restored {
     pub left_out: Vec<LeftOut>,
     /// Cluster time of the state that the epoch began from, in milliseconds.
     pub time_ms: u64,
-    /// The backups and pieces that are missing, damaged or foreign, in words.
+    /// The backups, pieces and audit records that are missing, damaged or foreign, in words.
     pub problems: Vec<String>,
-    /// True if one of them is intact, and only the release that wrote it can replay it.
-    pub differs: bool,
 }
 
 /// Creates the data directory of the next epoch, with this machine's broker as its only voter.
@@ -141,6 +139,14 @@ pub fn restore(config: &Valid, options: &Options) -> Result<Restored, Error> {
     };
     let left_out = source.left_out().to_vec();
     let time_ms = source.state().time_ms();
+    if let From::Backup(Unpacked { audit: Some(stored), .. }) = &options.from {
+        let state = source.state();
+        let admits = |node| state.broker(node).is_none_or(|row| state.may_copy_audit(&row.region, &config.region));
+        // The rest is room for new records.
+        let bytes_max = config.audit.max_bytes / 4 * 3;
+        let problems = stored.restore(&dir.audit_path(), bytes_max, admits);
+        replayed.problems.extend(problems.map_err(|error| Error::file(dir.path(), std::io::Error::other(error)))?);
+    }
     let begun = begin(&dir, source, &command, now_ms)?;
     let key = random_bytes();
     let issuer = Issuer::from_sealed(&issuer.seal_for(&key)?, &key, &config.issuer_dir(), &config.issuer_seal())?;
@@ -185,7 +191,6 @@ pub fn restore(config: &Valid, options: &Options) -> Result<Restored, Error> {
         left_out,
         time_ms,
         problems: replayed.problems,
-        differs: replayed.differs,
     })
 }
 

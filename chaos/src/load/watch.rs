@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use reqwest::Method;
 use selvedge_domain::Id;
-use selvedge_storage::audit::{Reader, streams};
+use selvedge_storage::audit::{Reader, Stored, streams};
 use serde::Deserialize;
 use tokio::time::sleep;
 
@@ -125,7 +125,11 @@ fn idle_ticks() -> Option<u64> {
 /// Notes which records a broker's journal has, as far as it can be read.
 pub(crate) fn journal(run: &Run, broker: usize) {
     let root = run.lab.disks[broker].data().join("audit");
-    for stream in streams(&root).unwrap_or_default() {
+    let all = streams(&root).unwrap_or_default();
+    // Streams from a backup have another node ID than the one written last, and are not delivered.
+    let segments = all.iter().flat_map(|stream| Stored::of(&root, *stream).unwrap_or_default());
+    let own = segments.max_by_key(|segment| segment.modified).map(|segment| segment.stream.broker);
+    for stream in all.into_iter().filter(|stream| Some(stream.broker) == own) {
         let Ok(mut reader) = Reader::open(&root, stream, 1) else { continue };
         let records = std::iter::from_fn(|| reader.read_next().ok().flatten());
         // Inputs go only to receivers that ask for them.

@@ -48,8 +48,6 @@ pub struct Following {
 pub struct Replayed {
     /// The pieces that are missing or do not fit, in words.
     pub problems: Vec<String>,
-    /// A piece of 0.5.0 is intact, but this release's rules do not lead to its result.
-    pub differs: bool,
     /// The replayed state with the rows of the later pieces.
     later: Option<State>,
     /// The same with the rows of pieces from another history, which a rollback has left.
@@ -111,7 +109,6 @@ impl Source {
             known = self.last.index.max(known);
             if let Err(why) = applied {
                 replayed.problems.push(format!("`{name}` was not replayed: {why}"));
-                replayed.differs |= matches!(why, Unfit::Differs);
                 forks.push(piece);
             } else if last > known {
                 if first > known + 1 {

@@ -55,11 +55,14 @@ ops = {{ bind = "{ops}" }}
 }
 
 impl Cli {
-    /// Creates a cluster in the data directory of its first broker, and returns its pin.
+    /// Creates a cluster in the data directory of its first broker, and returns its pin. It has no recovery key,
+    /// and so writes no backups, until `backup init`.
     pub async fn init_cluster(&self, config: &Path, trust_domain: &str, root_key: &Path) -> anyhow::Result<String> {
         let config = format!("--config={}", config.display());
         let root_key = format!("--root-key-out={}", root_key.display());
-        self.field(&["cluster", "init", &config, "--trust-domain", trust_domain, &root_key, "--json"], "pin").await
+        let no_key = "--set=backup.enabled=false";
+        self.field(&["cluster", "init", &config, "--trust-domain", trust_domain, &root_key, no_key, "--json"], "pin")
+            .await
     }
 
     /// Describes a broker's process. Its standard output, which may have the owner's token, goes next to `config`.

@@ -64,6 +64,7 @@ helm_install_gives_three_brokers() {
   eventually ' 200' curl -sS --max-time 3 --cacert access.crt -o /dev/null -w ' %{http_code}' https://access.example.com/download
   follow 'selvedge context create'
   expect 'PRIVATE KEY' cat root.key
+  expect selvedge-recovery-key cat recovery.key
   eventually "[$FRANKFURT]" members
   expect '"0 restarts"' restarts selvedge
   for n in 0 1 2; do kubectl --namespace selvedge logs "selvedge-$n" --all-containers; done >brokers.log

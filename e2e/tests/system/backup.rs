@@ -68,11 +68,24 @@ fn failures_are_named_and_leave_the_last_backup_usable() {
     assert_eq!(verified["missing"], serde_json::json!([]));
     let config = deployment.path("b1.toml");
     let elsewhere = format!("data_dir={}", text(&deployment.path("restored")));
-    let from = ["cluster", "restore", "--from", file, "--recovery-key", text(&key)];
+    // Away from the later changes, without which the restore would count as incomplete.
+    let alone = deployment.path("alone.backup");
+    fs::copy(file, &alone).expect("a copy");
+    let from = ["cluster", "restore", "--from", text(&alone), "--recovery-key", text(&key)];
     let output = deployment.run(&[&from[..], &["--config", text(&config), "--set", elsewhere.as_str()][..]].concat());
     let restored = said(&output);
     assert!(output.status.success() && restored.contains("backup init --rotate"), "{restored}");
     assert!(restored.contains(verified["pin"].as_str().expect("a fingerprint")), "{restored}");
+}
+
+#[test]
+fn a_new_cluster_has_a_recovery_key() {
+    let deployment = Deployment::start(binary(), 1);
+    let [config, root_key, data] = ["b1.toml", "new-root.key", "new"].map(|name| deployment.path(name));
+    let data_dir = format!("data_dir={}", text(&data));
+    let init = ["cluster", "init", "--config", text(&config), "--set", data_dir.as_str(), "--trust-domain", "a.test"];
+    deployment.ok(&[&init[..], &["--root-key-out", text(&root_key)][..]].concat());
+    assert!(deployment.path("recovery.key").exists() && data.join("node/recovery.pub").exists());
 }
 
 #[test]
@@ -87,9 +100,11 @@ fn a_restriction_from_a_variable_survives_a_restore() {
     let made = deployment.json(&["backup", "init", "--recovery-key-out", text(&key), "--json"]);
     let file = made["backups"][0]["location"].as_str().expect("a path");
 
+    let alone = deployment.path("alone.backup");
+    fs::copy(file, &alone).expect("a copy");
     fs::create_dir(&volume).expect("a directory");
     let mut restore = Command::new(binary());
-    restore.args(["setup", "--foreground", "--restore", file, "--recovery-key", text(&key)]);
+    restore.args(["setup", "--foreground", "--restore", text(&alone), "--recovery-key", text(&key)]);
     let output =
         restore.env("SELVEDGE_VOLUME", &volume).env("SELVEDGE_HOME", volume.join("home")).output().expect("it runs");
     assert!(output.status.success(), "{}", said(&output));

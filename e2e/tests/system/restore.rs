@@ -34,8 +34,10 @@ fn try_restore(deployment: &Deployment, args: &[&str]) -> Output {
 /// Creates the data directory of the next epoch, and uses the token of its owner from then on.
 pub(crate) fn restore(deployment: &mut Deployment, args: &[&str]) -> Value {
     let output = try_restore(deployment, args);
-    assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
-    let answer: Value = serde_json::from_slice(&output.stdout).expect("JSON");
+    let answer: Value = serde_json::from_slice(&output.stdout)
+        .unwrap_or_else(|_| panic!("{args:?}: {}", String::from_utf8_lossy(&output.stderr)));
+    let is_complete = answer["problems"].as_array().is_some_and(Vec::is_empty);
+    assert_eq!(output.status.code(), Some(i32::from(!is_complete)), "{args:?}: {answer}");
     let token = answer["token"].as_str().expect("a token").to_owned();
     deployment.env.retain(|(name, _)| name != "SELVEDGE_TOKEN");
     deployment.env.push(("SELVEDGE_TOKEN".to_owned(), token));

@@ -419,6 +419,9 @@ pub struct Answer {
     /// The issuer's bundle, sealed; for brokers.
     #[serde(default)]
     pub issuer_sealed: Option<String>,
+    /// The public key that backups are encrypted to; for brokers.
+    #[serde(default)]
+    pub recovery_key: Option<String>,
     /// The cluster's members; for brokers.
     #[serde(default)]
     pub peers: Vec<serde_json::Value>,

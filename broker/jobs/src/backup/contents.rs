@@ -14,7 +14,7 @@ use toml::{Table, Value};
 
 use super::archive::{self, Writer, create_private};
 use super::key::{PUBLIC_FILE, PublicKey, RecoveryKey};
-use super::{Backups, Error, Source};
+use super::{Backups, Error, Source, StoredAudit};
 use crate::JobsContext;
 
 /// The entry with the cluster's state.
@@ -56,6 +56,8 @@ pub struct Unpacked {
     pub following: Following,
     /// If an earlier state is restored: what leads to the newest one, whose revocations count.
     pub newest: Option<Box<Unpacked>>,
+    /// The audit log that is stored next to it.
+    pub audit: Option<StoredAudit>,
     /// Stored files that could not be used, in words.
     pub problems: Vec<String>,
 }
@@ -73,6 +75,7 @@ impl Unpacked {
             manifest,
             following: Following::default(),
             newest: None,
+            audit: None,
             problems: Vec::new(),
         })
     }

@@ -9,7 +9,7 @@ use selvedge_cluster::SnapshotHead;
 use selvedge_cluster::restore::Following;
 
 use super::names::{PieceName, backup_time_ms, cluster_prefix};
-use super::{Error, RecoveryKey, SNAPSHOT, Storage, Unpacked, archive, pieces};
+use super::{Error, RecoveryKey, SNAPSHOT, Storage, StoredAudit, Unpacked, archive, pieces};
 
 /// What to restore.
 #[derive(Clone, Debug)]
@@ -71,6 +71,7 @@ pub async fn fetch(wanted: &Wanted, recovery_key: &Path, dir: &Path) -> Result<U
         newest.following = fetcher.following(&pieces, &newest_head, None).await?;
         base.newest = Some(Box::new(newest));
     }
+    base.audit = Some(StoredAudit::find(storage, &prefix, recovery_key, dir).await?);
     base.problems = fetcher.problems;
     Ok(base)
 }

@@ -31,16 +31,19 @@ impl PublicKey {
         Some(Self { bytes, emergency: 0 })
     }
 
+    /// Parses [`PublicKey::file_text`].
+    pub fn from_file_text(text: &str) -> Option<Self> {
+        let text = text.trim();
+        let (key, emergency) = text.split_once(':').unwrap_or((text, "0"));
+        let key = Self { emergency: emergency.parse().ok()?, ..Self::parse(key)? };
+        // Earlier builds wrote only lower case.
+        let expected = key.file_text();
+        (text == expected || text == expected.to_ascii_lowercase()).then_some(key)
+    }
+
     /// Reads the key in a directory; `None` if there is none.
     pub fn load(node_dir: &Path) -> Result<Option<Self>, state_file::Error> {
-        let parse = |bytes: &[u8]| {
-            let text = str::from_utf8(bytes).ok()?.trim();
-            let (key, emergency) = text.split_once(':').unwrap_or((text, "0"));
-            let key = Self { emergency: emergency.parse().ok()?, ..Self::parse(key)? };
-            // Earlier builds wrote only lower case.
-            let expected = key.file_text();
-            (text == expected || text == expected.to_ascii_lowercase()).then_some(key)
-        };
+        let parse = |bytes: &[u8]| Self::from_file_text(str::from_utf8(bytes).ok()?);
         let cure = "run `selvedge backup init`, with `--rotate` if no other broker has the key";
         state_file::read(&node_dir.join(PUBLIC_FILE), cure, |bytes| parse(bytes).ok_or("not a valid public key"))
     }
@@ -50,9 +53,14 @@ impl PublicKey {
         private_file::replace(&node_dir.join(PUBLIC_FILE), self.file_text().as_bytes())
     }
 
+    /// Tells the keys of one cluster apart in the names of files.
+    pub(super) fn tag(&self) -> u32 {
+        self.bytes.iter().take(4).fold(0, |tag, byte| (tag << 8) | u32::from(*byte))
+    }
+
     /// A changed digit would be another valid key, whose backups nobody can decrypt. So the case of the letters is a
     /// checksum, which earlier builds ignore.
-    pub(super) fn file_text(&self) -> String {
+    pub fn file_text(&self) -> String {
         let text = if self.emergency == 0 { self.to_string() } else { format!("{self}:{}", self.emergency) };
         let checksum = sha256(text.as_bytes());
         let bits = checksum.iter().flat_map(|byte| (0..8).map(move |bit| (byte >> bit) & 1 == 1));
@@ -78,12 +86,18 @@ pub struct RecoveryKey {
 impl RecoveryKey {
     /// Writes a new key to a file that must not exist, and returns its public half.
     pub fn create(path: &Path, fingerprint: &str) -> io::Result<PublicKey> {
+        let (public, line) = Self::generate(fingerprint)?;
+        private_file::create(path, line.as_bytes())?;
+        Ok(public)
+    }
+
+    /// Returns the public half of a new key, and the contents of its file.
+    pub fn generate(fingerprint: &str) -> io::Result<(PublicKey, Zeroizing<String>)> {
         let (public, private) = HPKE.generate_key_pair().map_err(io::Error::other)?;
         let public = PublicKey { bytes: public.0, emergency: 0 };
         let private = Zeroizing::new(hex::encode(private.secret_bytes()));
         let line = Zeroizing::new(format!("{LABEL}:{fingerprint}:{public}:{}\n", private.as_str()));
-        private_file::create(path, line.as_bytes())?;
-        Ok(public)
+        Ok((public, line))
     }
 
     pub(super) fn load(path: &Path) -> Result<Self, Error> {

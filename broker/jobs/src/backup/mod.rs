@@ -8,6 +8,7 @@
 //! **Invariant:** a backup is deleted only by the node that wrote it, after it has stored a newer one.
 
 mod archive;
+mod audit;
 mod contents;
 mod fetch;
 mod key;
@@ -20,6 +21,7 @@ mod storage;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -37,10 +39,11 @@ use selvedge_storage::room::Usage;
 use tokio::fs;
 
 use crate::JobsContext;
+pub use audit::StoredAudit;
 pub use contents::{CONFIG, HISTORY, Manifest, SNAPSHOT, TOTALS, Unpacked};
 pub use fetch::{Wanted, fetch, has_later_changes};
 pub use key::{PublicKey, RecoveryKey};
-pub use pieces::{store_changes, store_last_changes};
+pub use pieces::{store_audit, store_changes, store_last_changes};
 use report::{Known, Report};
 pub use storage::{Bucket, Storage};
 
@@ -201,6 +204,8 @@ pub struct Backups {
     writing: tokio::sync::Mutex<()>,
     /// Locked while a piece is being stored.
     piece_stored_at: tokio::sync::Mutex<Instant>,
+    /// This node's files with audit records, once they have been listed. Locked while they are being stored.
+    audit_files: tokio::sync::Mutex<Option<BTreeSet<names::AuditName>>>,
     /// Outlives the job, which starts afresh after each loss of the lease.
     last_check: Mutex<Option<Check>>,
 }
@@ -225,6 +230,7 @@ impl Backups {
             known: Mutex::default(),
             writing: tokio::sync::Mutex::new(()),
             piece_stored_at: tokio::sync::Mutex::new(Instant::now()),
+            audit_files: tokio::sync::Mutex::default(),
             last_check: Mutex::default(),
         }
     }
@@ -259,8 +265,8 @@ impl Backups {
             }
             Err(Error::NoKey) => false,
             key => {
-                known.failure =
-                    key.err().map(|error| error.to_string()).or(known.failure).or(known.changes_failure.take());
+                let recent = known.changes_failure.take().or(known.audit_failure.take());
+                known.failure = key.err().map(|error| error.to_string()).or(known.failure).or(recent);
                 true
             }
         };

@@ -1,9 +1,11 @@
 //! The names of stored files. They only help to find a file: a restore trusts nothing but its signed contents.
 
 use jiff::Timestamp;
+use selvedge_storage::audit::StreamId;
 
 pub(super) const BACKUP: &str = ".backup";
 const PIECE: &str = ".changes";
+const AUDIT: &str = ".audit";
 const TIME_CHARS: usize = "2030-01-31T08_00_00.000Z".len();
 
 /// What the name of a piece says.
@@ -28,6 +30,39 @@ impl PieceName {
         let mut number = || parts.next()?.parse::<u64>().ok();
         let (node, last, first, epoch) = (number()?, number()?, number()?, number()?.try_into().ok()?);
         Some(Self { first, last, time_ms: time_at_end(parts.next()?)?, epoch, node })
+    }
+}
+
+/// What the name of a file with audit records says.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct AuditName {
+    /// The tag of the recovery key. A new key gets the whole journal again.
+    pub key: u32,
+    pub stream: StreamId,
+    /// The numbers of its first and last record.
+    pub first: u64,
+    pub last: u64,
+    /// The time of its last record.
+    pub time_ms: u64,
+}
+
+impl AuditName {
+    /// Sorts before every file that begins with this record.
+    pub fn start(key: u32, stream: StreamId, first: u64) -> Self {
+        Self { key, stream, first, last: 0, time_ms: 0 }
+    }
+
+    pub fn text(&self, prefix: &str) -> String {
+        let Self { key, stream: StreamId { broker, boot }, first, last, time_ms } = self;
+        format!("{prefix}{}-{key}-{boot}-{first}-{last}-{broker}{AUDIT}", time_text(*time_ms))
+    }
+
+    pub fn parse(name: &str) -> Option<Self> {
+        let mut parts = name.strip_suffix(AUDIT)?.rsplitn(6, '-');
+        let mut number = || parts.next()?.parse::<u64>().ok();
+        let (broker, last, first, boot) = (number()?, number()?, number()?, number()?);
+        let key = number()?.try_into().ok()?;
+        Some(Self { key, stream: StreamId { broker, boot }, first, last, time_ms: time_at_end(parts.next()?)? })
     }
 }
 

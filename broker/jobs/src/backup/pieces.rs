@@ -58,11 +58,27 @@ pub async fn store_changes(context: Arc<JobsContext>, is_test: bool) {
     }
 }
 
-/// Stores the last changes of a broker that is stopping.
+/// Stores the audit records of every few seconds. A job of its own, so that a long backlog does not delay changes.
+pub async fn store_audit(context: Arc<JobsContext>, is_test: bool) {
+    let Some(backups) = context.backups.get().cloned() else { return };
+    let mut failures = 0;
+    loop {
+        jobs::pause(if is_test { TEST_INTERVAL } else { INTERVAL }).await;
+        let error = backups.store_audit(&context).await.err();
+        failures = if error.is_none() { 0 } else { failures + 1 };
+        if let Some(error) = error.as_ref().filter(|_| failures == FAILURES_MAX) {
+            tracing::warn!(code = "SE0140", %error, "cannot back up recent audit records; retrying");
+        }
+        backups.known.lock().audit_failure = error.filter(|_| failures >= FAILURES_MAX).map(|it| it.to_string());
+    }
+}
+
+/// Stores the last changes and audit records of a broker that is stopping.
 pub async fn store_last_changes(context: &Arc<JobsContext>) {
     let Some(backups) = context.backups.get() else { return };
-    if !matches!(tokio::time::timeout(LAST_TIMEOUT, backups.store_recent(context)).await, Ok(Ok(_))) {
-        tracing::warn!(code = "SE0140", "stopping without a backup of the last changes");
+    let both = async { tokio::join!(backups.store_recent(context), backups.store_audit(context)) };
+    if !matches!(tokio::time::timeout(LAST_TIMEOUT, both).await, Ok((Ok(_), Ok(())))) {
+        tracing::warn!(code = "SE0140", "stopping without a backup of the last changes or audit records");
     }
 }
 
@@ -142,16 +158,20 @@ impl Backups {
             writer.finish(&issuer).map(drop)
         };
         blocking(pack).await.map_err(Error::file("write", staged))?;
+        self.put_in(&self.source.storage().changes(), staged, &name.text(&self.prefix)).await?;
+        self.set_cursor(end).await.map(|()| true)
+    }
+
+    /// Stores a file in a folder of the storage.
+    pub(super) async fn put_in(&self, folder: &Storage, file: &Path, name: &str) -> Result<(), Error> {
         self.prepare_storage().await?;
-        let storage = self.source.storage().changes();
-        if let Storage::Directory(dir) = &storage
+        if let Storage::Directory(dir) = folder
             && !fs::try_exists(dir).await.map_err(Error::file("read", dir))?
         {
             fs::create_dir(dir).await.map_err(Error::file("create", dir))?;
         }
-        let stored = storage.put(staged, &name.text(&self.prefix), &self.partial_name()).await;
-        stored.map_err(Error::access("write to", storage.to_string()))?;
-        self.set_cursor(end).await.map(|()| true)
+        let stored = folder.put(file, name, &self.partial_name()).await;
+        stored.map(drop).map_err(Error::access("write to", folder.to_string()))
     }
 
     /// Deletes this node's pieces from before its oldest full backup, once that has changed.

@@ -44,6 +44,8 @@ pub(super) struct Known {
     pub changes_ms: u64,
     /// Why the latest pieces were not stored.
     pub changes_failure: Option<String>,
+    /// Why the latest audit records were not stored.
+    pub audit_failure: Option<String>,
     /// Older pieces have been deleted.
     pub pieces_since_ms: u64,
 }
@@ -70,7 +72,8 @@ impl Known {
         let last_ms = self.files.iter().map(|file| file.time_ms).max().unwrap_or(0);
         metrics::gauge!(LAST_BACKUP).set(Duration::from_millis(last_ms).as_secs_f64());
         metrics::gauge!(LAST_CHANGES).set(Duration::from_millis(self.changes_ms.max(last_ms)).as_secs_f64());
-        metrics::gauge!(FAILING).set(u8::from(self.failure.is_some() || self.changes_failure.is_some()));
+        let is_failing = self.failure.is_some() || self.changes_failure.is_some() || self.audit_failure.is_some();
+        metrics::gauge!(FAILING).set(u8::from(is_failing));
     }
 
     pub(super) fn report(&self, source: &Source, has_key: bool, now_ms: u64, uptime: Duration) -> Report {

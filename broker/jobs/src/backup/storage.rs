@@ -49,10 +49,18 @@ pub struct Bucket {
 impl Storage {
     /// The folder with the pieces of continuous backups.
     pub(super) fn changes(&self) -> Self {
-        const FOLDER: &str = "changes";
+        self.folder("changes")
+    }
+
+    /// The folder with the audit log.
+    pub(super) fn audit(&self) -> Self {
+        self.folder("audit")
+    }
+
+    fn folder(&self, name: &str) -> Self {
         match self {
-            Self::Directory(dir) => Self::Directory(dir.join(FOLDER)),
-            Self::Bucket(it) => Self::Bucket(Bucket { prefix: format!("{}/{FOLDER}", it.prefix), ..it.clone() }),
+            Self::Directory(dir) => Self::Directory(dir.join(name)),
+            Self::Bucket(it) => Self::Bucket(Bucket { prefix: format!("{}/{name}", it.prefix), ..it.clone() }),
         }
     }
 

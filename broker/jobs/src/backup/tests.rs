@@ -170,3 +170,49 @@ fn a_configuration_with_a_syntax_error_is_saved_with_its_overrides() {
     let saved = std::io::read_to_string(saved).unwrap();
     assert!(saved.starts_with("[web\n") && saved.contains("# [backup]\n# keep = 3"), "{saved}");
 }
+
+#[tokio::test]
+async fn the_audit_log_is_stored_with_the_backups_and_restored() {
+    use selvedge_storage::audit::{Journal, Options, StreamId, verify_stream};
+
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name);
+    let (issuer, _) = cluster();
+    let issuer = std::sync::Arc::new(issuer);
+    let key = RecoveryKey::create(&path("recovery.key"), &issuer.anchors().pin().to_string()).unwrap();
+    let storage = Storage::Directory(path("safe"));
+    fs::create_dir(path("safe")).unwrap();
+    let mut own = backups("fra");
+    own.source.data_dir = dir.path().to_owned();
+    own.source.node_dir = dir.path().to_owned();
+    own.source.settings.to = Some(storage.clone());
+
+    let streams = [1, 2].map(|boot| StreamId { broker: 7, boot });
+    for stream in streams {
+        let journal = std::sync::Arc::new(Journal::open(&path("journal"), stream, Options::default()).unwrap());
+        for round in 0..3 {
+            tokio::task::spawn_blocking({
+                let journal = journal.clone();
+                move || journal.append(NOW_MS + round, b"{}").unwrap().wait().unwrap()
+            })
+            .await
+            .unwrap();
+            own.store_journal(&journal, &issuer, &key).await.unwrap();
+        }
+    }
+    let names = Vec::from_iter(storage.audit().list("").await.unwrap().into_iter().map(|(name, _)| name));
+    assert_eq!(names.len(), 4, "one file replaces those of the first boot: {names:?}");
+
+    let restore = async |root: &str| {
+        let stored = super::StoredAudit::find(&storage, "", &path("recovery.key"), dir.path()).await.unwrap();
+        let root = path(root);
+        tokio::task::spawn_blocking(move || stored.restore(&root, u64::MAX, |_| true).unwrap()).await.unwrap()
+    };
+    assert_eq!(restore("whole").await, Vec::<String>::new());
+    for stream in streams {
+        assert_eq!(verify_stream(&path("whole"), stream).unwrap().records, 3);
+    }
+    let middle = names.iter().find(|name| name.ends_with("-2-2-2-7.audit")).unwrap();
+    fs::remove_file(path("safe/audit").join(middle)).unwrap();
+    assert_eq!(restore("part").await, [format!("audit records 2 to 2 of stream {} are missing", streams[1])]);
+}

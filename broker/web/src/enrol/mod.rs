@@ -156,7 +156,12 @@ async fn whole(context: &Context, request: EnrolRequest, source: SocketAddr) -> 
     };
     let made = made.ok_or_else(|| Problem::conflict("the enrolment did not create an identity"))?;
     let issued = certify(context, &issuer, &made, &request.hosts, &csr).await?;
-    answer(context, &issuer, &made, &issued, &request.secret).await
+    let mut enrolled = answer(context, &issuer, &made, &issued, &request.secret).await?;
+    if let (Subject::Broker(_), Some(backups)) = (made, context.jobs.backups.get()) {
+        // `health` reports a broker that has no key.
+        enrolled.recovery_key = backups.load_key(&context.cluster.state()).ok().map(|key| key.file_text());
+    }
+    Ok(enrolled)
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -22,13 +22,16 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 use super::config::OfBroker;
-use super::member::{join_by_own_token, save_root_key};
+use super::member::{enable_backups, join_by_own_token, save_root_key};
 use crate::api::{self, Client, Wait};
 use crate::args::Global;
 use crate::context::{Context, Token};
 use crate::{output, shutdown};
 
 const RETRY: Duration = Duration::from_secs(2);
+/// Keys of the Secret, and files in the node's directory until the Secret has them.
+const ROOT_KEY: &str = "root.key";
+const RECOVERY_KEY: &str = "recovery.key";
 
 #[derive(Debug, clap::Args)]
 pub struct Form {
@@ -37,7 +40,7 @@ pub struct Form {
     /// The Secret in this pod's namespace that has the cluster's `pin` and an owner's `token`
     #[arg(long, value_name = "NAME")]
     secret: String,
-    /// If the Secret has no `pin` and this is the first pod, create the cluster and fill the Secret, with `root.key` too
+    /// If the Secret has no `pin` and this is the first pod, create the cluster and fill the Secret, with `root.key` and `recovery.key` too
     #[arg(long, requires = "trust_domain")]
     create: bool,
     /// Trust domain of a new cluster, such as `example.com`; cannot be changed later
@@ -119,7 +122,11 @@ async fn attempt(args: &Form, config: &Valid, secret: &Secret) -> anyhow::Result
             ),
         }
     }
-    save_root_key(&node::init(config, &InitOptions::new(domain))?, &root_key(config))?;
+    let made = node::init(config, &InitOptions::new(domain))?;
+    save_root_key(&made, &config.node_dir().join(ROOT_KEY))?;
+    if config.backup.enabled {
+        enable_backups(config, &made.pin, Some(&config.node_dir().join(RECOVERY_KEY)))?;
+    }
     hand_over(config, secret).await
 }
 
@@ -155,25 +162,21 @@ impl Probe {
     }
 }
 
-/// Where the root key is until the Secret has it.
-fn root_key(config: &Valid) -> PathBuf {
-    config.node_dir().join("root.key")
-}
-
 /// Moves a new cluster's credentials into the Secret. Can be repeated after an interruption.
 async fn hand_over(config: &Valid, secret: &Secret) -> anyhow::Result<()> {
     let pin = node::pin(config)?.context("the cluster has not been created")?.to_string();
     let token = node::unshown_owner_token(config)?.context("the owner's token is missing")?;
-    let key = fs::read_to_string(root_key(config)).ok();
+    let read = |name| Some((name, fs::read_to_string(config.node_dir().join(name)).ok()?));
+    let keys = Vec::from_iter([ROOT_KEY, RECOVERY_KEY].into_iter().filter_map(read));
     let mut values = BTreeMap::from([("pin", &*pin), ("token", &*token)]);
-    values.extend(key.as_deref().map(|key| ("root.key", key)));
+    values.extend(keys.iter().map(|(name, key)| (*name, key.as_str())));
     // The permission was for this cluster only.
     if secret.read().await.context("cannot read the Secret")?.contains_key("create") {
         values.insert("create", "false");
     }
     secret.add(&values).await.context("cannot write the Secret")?;
-    if key.is_some() {
-        fs::remove_file(root_key(config))?;
+    for (name, _) in &keys {
+        fs::remove_file(config.node_dir().join(name))?;
     }
     node::never_show_owner_token(config)?;
     output::line(format_args!("created the cluster; its fingerprint is {pin}"))

@@ -1,5 +1,6 @@
 //! `selvedge cluster init`, `join` and `replace`: make this machine's broker a member of a cluster.
 
+use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -11,6 +12,7 @@ use selvedge_api::cluster::{BrokerView, ClusterView};
 use selvedge_api::enrolment::{KeyKind, KeyMade, NewKey, PeerView};
 use selvedge_broker::config::{Config, Valid};
 use selvedge_broker::node::{self, InitOptions, Initialised, JoinReply, Seed};
+use selvedge_broker::web::backup::{PublicKey, RecoveryKey};
 use selvedge_domain::rows::BrokerRole;
 use selvedge_link::enrol::{self, Secret};
 use selvedge_proto::identity::Anchors;
@@ -27,7 +29,7 @@ use crate::{duration, output};
 const POLL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, clap::Args)]
-#[command(arg = output::json_flag().help("Print JSON, including the root key unless it is written to a file"))]
+#[command(arg = output::json_flag().help("Print JSON, including the keys that are not written to files"))]
 pub struct Init {
     #[command(flatten)]
     of: OfBroker,
@@ -37,6 +39,10 @@ pub struct Init {
     /// Write the root key to this file (mode 0600) instead of printing it; then move it off the brokers' machines
     #[arg(long, value_name = "FILE")]
     root_key_out: Option<PathBuf>,
+    /// Write the recovery key, which decrypts backups, to this file (default: `recovery.key` next to the root key's file,
+    /// or printed with the root key)
+    #[arg(long, value_name = "FILE")]
+    recovery_key_out: Option<PathBuf>,
     /// Freshness lease: how long a broker forwards traffic without a quorum
     #[arg(long, value_parser = duration::parse)]
     lease: Option<Duration>,
@@ -79,7 +85,9 @@ pub struct Replace {
 
 pub fn init(init: Init, global: &Global) -> anyhow::Result<ExitCode> {
     let config = init.of.load(global)?.config;
-    if let Some(path) = init.root_key_out.as_ref().filter(|path| path.exists()) {
+    let beside_root_key = init.root_key_out.as_ref().map(|path| path.with_file_name("recovery.key"));
+    let recovery_key_out = init.recovery_key_out.or(beside_root_key).filter(|_| config.backup.enabled);
+    if let Some(path) = init.root_key_out.iter().chain(&recovery_key_out).find(|path| path.exists()) {
         bail!("`{}` already exists", path.display());
     }
     let mut options = InitOptions::new(init.trust_domain);
@@ -93,10 +101,22 @@ pub fn init(init: Init, global: &Global) -> anyhow::Result<ExitCode> {
         }
         None => Some(made.root_key.reveal()),
     };
+    let mut recovery_key = None;
+    if config.backup.enabled {
+        // The root key may not have been shown yet, so a failure must not end the command.
+        match enable_backups(&config, &made.pin, recovery_key_out.as_deref()) {
+            Ok(key) if recovery_key_out.is_none() => recovery_key = Some(key),
+            Ok(_) => {}
+            Err(error) => crate::command::warn(format_args!("warning: {}", output::chain(&error))),
+        }
+    }
+    let recovery_key = recovery_key.as_deref().map(|key| key.trim());
+    let recovery_key_file = recovery_key_out.filter(|path| path.exists()).map(|path| path.display().to_string());
     if output::is_json() {
         let file = init.root_key_out.as_ref().map(|path| path.display().to_string());
         output::json(&json!({
             "cluster_id": made.cluster_id, "pin": made.pin, "root_key": shown, "root_key_file": file,
+            "recovery_key": recovery_key, "recovery_key_file": recovery_key_file,
         }))?;
         return Ok(ExitCode::SUCCESS);
     }
@@ -110,8 +130,28 @@ pub fn init(init: Init, global: &Global) -> anyhow::Result<ExitCode> {
         }
         (None, None) => {}
     }
+    if let Some(key) = recovery_key {
+        output::line(format_args!("Recovery key (shown only once). No backup can be restored without it.\n\n{key}\n"))?;
+    }
+    if let Some(file) = recovery_key_file {
+        output::line(format_args!("backups  daily; move {file} off this machine, because a restore needs it"))?;
+    }
     output::line(format_args!("next     selvedge broker --config {}", init.of.config.display()))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Gives a new cluster's broker a recovery key, and returns that key. Also writes it to a new file, if one is named.
+pub fn enable_backups(
+    config: &Valid,
+    pin: &str,
+    file: Option<&Path>,
+) -> anyhow::Result<impl Deref<Target = String> + use<>> {
+    let enable = || {
+        let (public, key) = RecoveryKey::generate(pin)?;
+        file.map_or(Ok(()), |path| private_file::create(path, key.as_bytes()))?;
+        public.store(&config.node_dir()).map(|()| key)
+    };
+    enable().context("cannot create the recovery key, so backups are off until you run `selvedge backup init`")
 }
 
 /// Writes the root key to a new file, or prints it if that fails: there is no other copy.
@@ -158,6 +198,10 @@ pub(crate) async fn join_with(config: &Valid<Config>, token: &str, via: &str) ->
         seeds,
         roles,
     };
+    if let Some(text) = &answer.recovery_key {
+        let key = PublicKey::from_file_text(text).context("cannot parse the public recovery key")?;
+        key.store(&config.node_dir()).context("cannot store the public recovery key")?;
+    }
     node::join_complete(config, &request, &reply, secret.text())?;
     Ok((request.node, reply.anchors))
 }

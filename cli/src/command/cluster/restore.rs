@@ -282,7 +282,7 @@ fn show(restored: &Restored, of: &OfBroker, token: Option<&str>) -> anyhow::Resu
     Ok(exit_code(restored))
 }
 
-/// A restore that had to leave out intact changes has not done what was asked.
+/// A restore that had to leave something out has not done what was asked.
 pub(crate) fn exit_code(restored: &Restored) -> ExitCode {
-    if restored.differs { ExitCode::from(crate::NO) } else { ExitCode::SUCCESS }
+    if restored.problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(crate::NO) }
 }

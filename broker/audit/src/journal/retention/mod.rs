@@ -158,7 +158,7 @@ async fn open_segment(log: &Log) -> Option<u64> {
 /// Deletes the segments that are too old; returns the number of bytes freed.
 pub(crate) fn delete_old(state: &State, now_ms: u64, log: &Log) -> Result<u64, Error> {
     let receivers = shelf::receivers(state);
-    let needed_from = |stream| receivers.iter().map(|it| cursor(state, it.id(), stream)).min().unwrap_or(u64::MAX);
+    let needed_from = |stream| shelf::needed_from(state, &receivers, log.journal(), stream).unwrap_or(u64::MAX);
     let keep_ms = u64::try_from(log.retention().max_age.as_millis()).unwrap_or(u64::MAX);
     log.journal().delete_sealed_before(now_ms.saturating_sub(keep_ms), needed_from)
 }

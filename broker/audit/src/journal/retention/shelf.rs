@@ -3,7 +3,7 @@
 use selvedge_domain::State;
 use selvedge_domain::rows::Receiver;
 use selvedge_storage::Error;
-use selvedge_storage::audit::{Journal, Stored, streams};
+use selvedge_storage::audit::{Journal, Stored, StreamId, streams};
 
 use crate::encode::is_complete;
 use crate::export::cursor;
@@ -29,7 +29,7 @@ impl Shelf {
         streams.sort_by_key(|stream| (stream.broker == journal.stream().broker, *stream));
         let mut segments = Vec::new();
         for stream in streams {
-            let needed_from = receivers.iter().map(|receiver| cursor(state, receiver.id(), stream)).min();
+            let needed_from = needed_from(state, &receivers, journal, stream);
             segments.extend(Stored::of(journal.root(), stream)?.into_iter().map(|stored| {
                 let last_seq = stored.last_seq.or(ends.get(&stream).copied()).unwrap_or(u64::MAX);
                 Segment { is_awaited: needed_from.is_some_and(|from| from <= last_seq), stored }
@@ -37,6 +37,14 @@ impl Shelf {
         }
         Ok(Self { segments, has_complete_receiver: receivers.iter().any(|receiver| is_complete(&receiver.spec())) })
     }
+}
+
+/// The first record of a stream that a receiver waits for. A broker delivers only its own streams, not restored ones.
+pub(super) fn needed_from(state: &State, receivers: &[Receiver], journal: &Journal, stream: StreamId) -> Option<u64> {
+    if stream.broker != journal.stream().broker {
+        return None;
+    }
+    receivers.iter().map(|receiver| cursor(state, receiver.id(), stream)).min()
 }
 
 /// The receivers that records are kept for. Messages to people are of no use late.

@@ -111,7 +111,7 @@ pub async fn unpack(
     until_ms: Option<u64>,
     configured: Option<&Storage>,
 ) -> anyhow::Result<(TempDir, Unpacked)> {
-    let unpacked = match wanted(from, until_ms, configured)? {
+    let mut unpacked = match wanted(from, until_ms, configured)? {
         Some(wanted) => {
             let dir = private_dir()?;
             let backup = fetch(&wanted, recovery_key, dir.path()).await.with_context(|| unusable(from))?;
@@ -121,14 +121,16 @@ pub async fn unpack(
         None => decrypt(from, recovery_key)?,
     };
     if until_ms.is_none() && from.is_file() {
-        match has_later_changes(&unpacked.1).await {
-            Ok(false) => {}
-            Ok(true) => warn(format_args!(
-                "warning: later changes, which may include revocations, are stored next to this backup and are not \
-                 used: name its directory instead of the file, or pass `--until`"
-            )),
-            Err(error) => warn(format_args!("warning: cannot look for later changes next to this backup: {error}")),
-        }
+        let problem = match has_later_changes(&unpacked.1).await {
+            Ok(false) => None,
+            Ok(true) => Some(
+                "later changes, which may include revocations, are stored next to this backup and were not used: name \
+                 its directory instead of the file, or pass `--until`"
+                    .to_owned(),
+            ),
+            Err(error) => Some(format!("cannot look for later changes next to this backup: {error}")),
+        };
+        unpacked.1.problems.extend(problem);
     }
     warn(format_args!(
         "note: new backups will be encrypted to `{}`; if you have replaced that recovery key since this backup, run \
