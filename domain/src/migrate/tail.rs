@@ -14,6 +14,7 @@ use super::raise;
 use crate::decide::{Draft, VERSION, VERSION_MIN};
 use crate::history::Cause;
 use crate::rows::{Cluster, Positions};
+use crate::spec::Object;
 use crate::state::Table;
 use crate::{Actor, Body, Changes, Command, Envelope, Event, Id, JournalRow, Outcome, Rejected, RowChange, State};
 
@@ -198,13 +199,16 @@ fn whole_commands(after: Id, journal: Vec<JournalRow>) -> VecDeque<Vec<(Envelope
     commands
 }
 
-/// Before version 6, a transaction removed the restrictions that it omitted, and `codes: enrol` had another number.
+/// Before version 6, a transaction removed the restrictions that it omitted, `codes: enrol` had another number, and TLS was off
+/// by default.
 fn as_meant(mut command: Command) -> Command {
     if let Body::Apply(change) = &mut command.body {
         change.loosens = true;
         for put in &mut change.puts {
-            if let Some(crate::spec::Object::Directory(directory)) = &mut put.object {
-                directory.codes = directory.codes() as i32;
+            match &mut put.object {
+                Some(Object::Directory(directory)) => directory.codes = directory.codes() as i32,
+                Some(Object::Receiver(receiver)) => super::version_6::keep_plain(receiver),
+                _ => {}
             }
         }
     }

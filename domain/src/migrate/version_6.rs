@@ -117,10 +117,17 @@ pub(super) fn widen(draft: &mut Draft) {
 /// Earlier versions used TLS only if asked to. A receiver that does not expect it would get no more records.
 pub(super) fn keep_plain_receivers(draft: &mut Draft) {
     for row in Vec::from_iter(draft.state.rows::<Receiver>()) {
-        let stored = row.spec();
-        if stored.tls.is_none() && stored.tls_ca.is_empty() && !stored.is_loopback() {
-            draft.put_unrevised(&Receiver::new(row.id(), &spec::Receiver { tls: Some(false), ..stored }));
+        let mut stored = row.spec();
+        keep_plain(&mut stored);
+        if stored != row.spec() {
+            draft.put_unrevised(&Receiver::new(row.id(), &stored));
         }
+    }
+}
+
+pub(super) fn keep_plain(receiver: &mut spec::Receiver) {
+    if receiver.tls.is_none() && receiver.tls_ca.is_empty() && !receiver.is_loopback() {
+        receiver.tls = Some(false);
     }
 }
 

@@ -76,8 +76,8 @@ impl Backups {
         let segments = blocking(move || segments(&shared)).await.map_err(Error::file("read", journal.root()))?;
         let staged = self.source.data_dir.join("backup-audit.tmp");
         for span in Vec::from_iter(segments.iter().filter_map(|segment| missing(segment, key.tag(), &files))) {
-            let (shared, issuer, key, path) = (journal.clone(), issuer.clone(), key.clone(), staged.clone());
-            let packed = blocking(move || pack(&shared, span, &issuer, &key, &path)).await;
+            let (shared, signer, public, path) = (journal.clone(), issuer.clone(), key.clone(), staged.clone());
+            let packed = blocking(move || pack(&shared, span, &signer, &public, &path)).await;
             let (time_ms, is_whole) = packed.map_err(Error::file("write", &staged))?;
             let name = AuditName { key: key.tag(), stream: span.stream, first: span.first, last: span.last, time_ms };
             let stored = self.put_in(&storage, &staged, &name.text(&self.prefix)).await;
