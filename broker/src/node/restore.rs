@@ -141,7 +141,8 @@ pub fn restore(config: &Valid, options: &Options) -> Result<Restored, Error> {
     let time_ms = source.state().time_ms();
     if let From::Backup(Unpacked { audit: Some(stored), .. }) = &options.from {
         let state = source.state();
-        let admits = |node| state.broker(node).is_none_or(|row| state.may_copy_audit(&row.region, &config.region));
+        let rules = selvedge_domain::residency::CopyRules::of(state);
+        let admits = |node| state.broker(node).is_none_or(|row| rules.allow(&row.region, &config.region));
         // The rest is room for new records.
         let bytes_max = config.audit.max_bytes / 4 * 3;
         let problems = stored.restore(&dir.audit_path(), bytes_max, admits);

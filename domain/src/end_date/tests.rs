@@ -151,25 +151,6 @@ fn a_member_who_is_added_before_their_expiry_is_recorded_stays() {
 }
 
 #[test]
-fn a_leavers_token_removes_a_lead_but_does_not_extend_them() {
-    for is_local in [false, true] {
-        let (mut replica, _) = company(is_local);
-        put(&mut replica, GROUP);
-        put(&mut replica, "{kind: SegmentGroup, name: team}");
-        put(
-            &mut replica,
-            "{kind: Delegation, name: d, segment_group: team, groups: [temps], networks: [10.1.0.0/24], connector_groups: [g]}",
-        );
-        let mut token = replica.state.rows::<crate::rows::Token>().next().unwrap();
-        token.maker = Some(crate::rows::Maker { id: Id::new(1, 9_999), name: "user/gone".into(), is_owner: true });
-        replica.state.put(&token);
-        let extension = apply(objects(&GROUP.replace("1970", "1971")));
-        assert_eq!(replica.refused(replica.owner(), extension), RejectedCode::Forbidden);
-        put(&mut replica, "{kind: Group, name: temps}");
-    }
-}
-
-#[test]
 fn a_restore_shortens_a_denied_membership_only_if_it_also_grants() {
     for (subject, expected_ms) in [("groups: [temps]", END_MS), ("users: [ann]", 0)] {
         let (mut replica, ann) = company(false);
@@ -291,13 +272,12 @@ fn neither_a_directory_nor_a_weaker_role_changes_a_date() {
 }
 
 #[test]
-fn lifted_denies_dropped_dates_and_the_last_owner_are_warned_about() {
+fn lifted_denies_and_the_last_owner_are_warned_about() {
     let (mut replica, ann) = company(false);
     assert!(put(&mut replica, DENY).contains("lifts its deny"));
     assert!(!verdict(&replica.state, ann, END_MS - 1).allowed && verdict(&replica.state, ann, END_MS).allowed);
-    assert!(put(&mut replica, "{kind: Policy, name: d, deny: {groups: [temps]}}").contains("loses its end date"));
+    put(&mut replica, "{kind: Policy, name: d, deny: {groups: [temps]}}");
     assert!(put(&mut replica, GROUP).contains("lifts the deny of policy `d` for ann"));
-    assert!(put(&mut replica, "{kind: Group, name: temps, users: [ann]}").contains("loses its end date"));
     let boss = invite(&mut replica, "boss", true);
     let before = replica.state.clone();
     replica.done(replica.owner(), set(boss, END_MS));

@@ -250,7 +250,7 @@ impl LaterUser {
                 directory,
                 user_name: user_name.clone(),
                 external_id: external_id.clone(),
-                disabled_by: 0,
+                disabled_by: if self.was_disabled { crate::rows::AdminRole::Admin as i32 } else { 0 },
                 expires_ms,
                 is_only_date: !self.was_disabled,
             };

@@ -80,7 +80,13 @@ impl Tail {
     ///
     /// Returns a refusal unless stored events show that the earlier release refused the command too.
     pub fn replay(&mut self, time_ms: u64, command: &Command) -> Result<Option<Rejected>, Mismatch> {
-        let command = &as_meant(command.clone());
+        self.state.replays_tail = true;
+        let outcome = self.decide_again(time_ms, &as_meant(command.clone()));
+        self.state.replays_tail = false;
+        outcome
+    }
+
+    fn decide_again(&mut self, time_ms: u64, command: &Command) -> Result<Option<Rejected>, Mismatch> {
         let Some(next) = self.stored.front().and_then(|events| events.first()).map(|(envelope, _)| envelope) else {
             if matches!(command.body, Body::RaiseMinVersion(_)) {
                 return Ok(None);

@@ -88,7 +88,9 @@ fn a_deny_or_disabling_covers_every_way_that_no_administrator_has_named() {
         let mut cluster = Cluster::new(restriction);
         assert!(cluster.open_ways("client").starts_with("10.0.0.5:443"), "{restriction}: nothing is resolved yet");
         cluster.locate("hr.corp.test", "10.0.0.5");
-        assert_eq!(cluster.open_ways("client"), format!("wiki.corp.test:443=10.0.0.5 {ELSEWHERE}"), "{restriction}");
+        // A host is denied on every port.
+        let elsewhere = ELSEWHERE.trim_start_matches(if restriction == DENY_HOST { "10.0.0.5:22 " } else { " " });
+        assert_eq!(cluster.open_ways("client"), format!("wiki.corp.test:443=10.0.0.5 {elsewhere}"), "{restriction}");
         let message = cluster.explain("10.0.0.5:443", "client").message;
         assert!(message.contains("this is also a server of `hr"), "{message}");
 

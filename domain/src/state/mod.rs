@@ -152,6 +152,8 @@ pub struct State {
     pub(crate) meta: Meta,
     /// See [`State::past_ms`].
     pub(crate) is_past: bool,
+    /// An earlier release has decided the present command already, and accepted credentials that are now refused.
+    pub(crate) replays_tail: bool,
 }
 
 impl Default for State {
@@ -171,6 +173,7 @@ impl Default for State {
             ca_standing,
             meta: Meta::default(),
             is_past: false,
+            replays_tail: false,
         }
     }
 }

@@ -227,6 +227,32 @@ fn a_rollback_revives_no_membership_and_reappoints_no_lead() {
     }
 }
 
+#[test]
+fn a_rollback_brings_back_a_removed_grant_with_its_last_end_date() {
+    let [group, policy] =
+        ["{kind: Group, name: guests, users: [ann]}", "{kind: Policy, name: visit, allow: {groups: [guests]}}"];
+    let first = format!("{group}\n---\n{policy}");
+    let dated =
+        first.replace("[ann]}", "[ann], expires: {ann: '2099-01-01'}}").replace("]}}", "]}, expires: '2099-01-01'}");
+    let mut office = Office::new(&first);
+    let restores = Some(policy::revision(&office.replica.state));
+    office.apply(&dated, Apply::default());
+    office.apply(&group.replace("ann", ""), deleting(Kind::Policy, "visit"));
+    office.apply(&first, Apply { restores, ..Apply::default() });
+    assert!(office.has(&dated));
+}
+
+#[test]
+fn no_file_or_rollback_makes_a_denied_membership_end_sooner() {
+    let [dated, permanent] = [", expires: {ann: '2099-01-01'}", ""]
+        .map(|date| format!("{{kind: Group, name: contractors, users: [ann]{date}}}"));
+    let mut office = Office::new(&format!("{dated}\n---\n{}", DENIES[0]));
+    let restores = Some(policy::revision(&office.replica.state));
+    office.apply(&permanent, Apply::default());
+    office.apply(&dated, Apply { restores, ..Apply::default() });
+    assert!(office.has(&permanent));
+}
+
 const OPEN: &str = "{kind: Segment, name: crm, hosts: [crm.test], tcp: ['443'], connector_groups: [g]}
 ---
 {kind: Policy, name: all, allow: {users: [ann]}}";

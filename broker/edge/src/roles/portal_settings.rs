@@ -6,7 +6,6 @@ use std::time::Instant;
 
 use selvedge_domain::command::{PublishSigningKey, ShareChallenge};
 use selvedge_domain::rows::{self, Portal, PortalGroup};
-use selvedge_domain::segment::Endpoint;
 use selvedge_domain::{Body, Id, State, policy, spec};
 use selvedge_proto::control::from_broker::Message as Out;
 use selvedge_proto::control::{Challenge, IdentityHeaders, OpenPath, PhoneSettings, PortalSettings, WebApplication};
@@ -82,15 +81,15 @@ pub(crate) fn tell(edge: &Edge, end: &End, sent: &mut Option<Sent>) {
     *sent = Some(now);
 }
 
-/// The identity headers that each server believes, under whichever public name a request reaches it.
-fn believed_headers(state: &State) -> BTreeMap<Endpoint, BTreeSet<String>> {
+/// The identity headers that are believed on each port. Any other name or address may lead to the same server.
+fn believed_headers(state: &State) -> BTreeMap<u16, BTreeSet<String>> {
     let mut believed = BTreeMap::<_, BTreeSet<_>>::new();
     for application in state.rows::<rows::WebApplication>() {
         if let Some(headers) = &application.spec.identity_headers
             && let Ok(endpoint) = application.endpoint(state)
         {
             let names = headers.names().map(|name| name.to_ascii_lowercase().replace('_', "-"));
-            believed.entry(endpoint).or_default().extend(names);
+            believed.entry(endpoint.port).or_default().extend(names);
         }
     }
     believed
@@ -99,7 +98,7 @@ fn believed_headers(state: &State) -> BTreeMap<Endpoint, BTreeSet<String>> {
 fn presented(
     state: &State,
     application: rows::WebApplication,
-    believed: &BTreeMap<Endpoint, BTreeSet<String>>,
+    believed: &BTreeMap<u16, BTreeSet<String>>,
 ) -> Option<WebApplication> {
     let (endpoint, spec) = (application.endpoint(state).ok()?, application.spec);
     let open = |spec::OpenPath { path, from, methods }| OpenPath { path, from, methods };
@@ -122,6 +121,6 @@ fn presented(
         identity_headers: spec.identity_headers.map(headers),
         token_life_s: spec.token_life_s,
         open_paths: spec.open_paths.into_iter().map(open).collect(),
-        withheld_headers: believed.get(&endpoint).into_iter().flatten().cloned().collect(),
+        withheld_headers: believed.get(&endpoint.port).into_iter().flatten().cloned().collect(),
     })
 }

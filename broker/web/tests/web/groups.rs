@@ -89,7 +89,13 @@ async fn deleting_a_denied_group_says_who_gains_and_records_its_members() {
         { "Policy": { "name": "all", "cedar": "permit(principal, action, resource);" } },
     ]);
     assert!(post(&server, "apply", json!({ "objects": objects }), 200).await["access"].is_null());
-    let deletion = json!({ "deletes": [{ "kind": "Group", "name": "temps" }] });
+    let mut deletion = json!({ "deletes": [{ "kind": "Group", "name": "temps" }], "dry_run": true });
+    let answer = post(&server, "apply", deletion.clone(), 200).await;
+    assert!(
+        answer["access"]["changes"] == json!([]) && answer["warnings"].to_string().contains("--release"),
+        "{answer}"
+    );
+    (deletion["dry_run"], deletion["loosen"]) = (false.into(), true.into());
     let answer = post(&server, "apply?effects=true", deletion, 200).await;
     let gain = &answer["access"]["changes"][0];
     assert!(
@@ -99,6 +105,32 @@ async fn deleting_a_denied_group_says_who_gains_and_records_its_members() {
     assert_eq!([&gain["cause"]["denies"], &gain["cause"]["groups"]], [&json!(["no"]), &json!(["temps"])]);
     let record = get(&server, "audit/search?user=ann").await["records"][0]["record"].take();
     assert_eq!(record["changes"][1]["old"]["group"], "temps", "{record}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_former_member_is_released_and_a_wider_application_takes_over_only_when_asked() {
+    let server = Server::new().await;
+    post(&server, "users/add", json!({ "user_name": "ann", "groups": ["temps"] }), 201).await;
+    let segment = |name: &str, host: &str| json!({ "Segment": { "name": name, "hosts": [host], "tcp": ["443"], "connector_groups": ["dc"] } });
+    let objects = json!([
+        { "Policy": { "name": "no", "deny": { "groups": ["temps"] } } },
+        { "Region": { "name": "eu", "latitude": 0, "longitude": 0 } },
+        { "ConnectorGroup": { "name": "dc", "region": "eu" } },
+        segment("ledger", "ledger.corp.internal"),
+        segment("corp", "*.corp.internal"),
+        { "Policy": { "name": "all", "cedar": "permit(principal, action, resource);" } },
+    ]);
+    post(&server, "apply", json!({ "objects": objects }), 200).await;
+    post(&server, "apply", json!({ "deletes": [{ "kind": "Group", "name": "temps" }] }), 200).await;
+    let release = json!({ "name": "temps", "as": "released" });
+    let answer = post(&server, "names/settle", release.clone(), 200).await;
+    assert_eq!(answer["access"]["gaining"]["users"], 1, "{answer}");
+    post(&server, "names/settle", release, 404).await;
+
+    let mut deletion = json!({ "deletes": [{ "kind": "Segment", "name": "ledger" }] });
+    assert_eq!(post(&server, "apply", deletion.clone(), 409).await["code"], "unconfirmed");
+    deletion["confirm_deletes"] = true.into();
+    post(&server, "apply", deletion, 200).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -217,7 +217,7 @@ fn apply_beyond(draft: &mut Draft, beyond: &Beyond) {
         if let Disabled::Device(id) = subject {
             readmission::mark_known(draft, *id);
         }
-        bar::set(draft, *subject, true);
+        bar::disable_again(draft, *subject);
     }
     crate::decide::register::restore::replay(draft, &beyond.holdings);
     beyond.bars.iter().for_each(|later| bar::restore(draft, later));
@@ -239,6 +239,14 @@ fn apply_beyond(draft: &mut Draft, beyond: &Beyond) {
             removed.dedup();
             if !removed.is_empty() {
                 draft.emit(MembersChanged::event(draft.state, *group, Vec::new(), removed));
+            }
+            // Nothing says whether they were removed explicitly.
+            if draft.state.denying(*group).is_some() {
+                crate::decide::register::former_members::hold(
+                    draft,
+                    *group,
+                    Vec::from_iter(left[group].iter().copied()),
+                );
             }
         }
     }

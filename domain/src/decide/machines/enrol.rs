@@ -174,7 +174,8 @@ pub(crate) fn enrol(draft: &mut Draft, enrol: &Enrol) -> Result<(), Rejected> {
     }
     // A broker can do as much as an owner's token.
     let rank = if key.kind() == EnrolKind::Broker { CredentialKind::AdminToken } else { CredentialKind::JoinToken };
-    if key.kind() != EnrolKind::Device && draft.state.departed_maker(rank, key.maker.clone()).is_some() {
+    let is_exempt = key.kind() == EnrolKind::Device || (draft.state.replays_tail && key.kind() != EnrolKind::Broker);
+    if !is_exempt && draft.state.departed_maker(rank, key.maker.clone()).is_some() {
         return Err(Rejected::new(
             RejectedCode::KeyVoid,
             "the join token is suspended, because its creator has left: an administrator can adopt it with `selvedge key adopt`",

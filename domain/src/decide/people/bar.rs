@@ -45,26 +45,26 @@ fn own_rank(draft: &Draft) -> AdminRole {
     RANKS.into_iter().find(|role| draft.need_role(*role, String::new).is_ok()).unwrap_or_default()
 }
 
-/// Disables or enables a user or device. Returns false if it does not exist or is revoked.
-pub(crate) fn set(draft: &mut Draft, subject: Disabled, disabled: bool) -> bool {
+/// After a restore: disables a user or device again. Nothing says who did, so helpdesk cannot undo it.
+pub(crate) fn disable_again(draft: &mut Draft, subject: Disabled) {
+    let disabled_by = AdminRole::Admin as i32;
     match subject {
         Disabled::User(id) => {
-            let Some(mut user) = draft.state.by_id::<User>(id) else { return false };
-            if user.disabled != disabled {
-                user.disabled = disabled;
-                user.generation += u64::from(disabled);
-                draft.emit(Event::UserPut(user));
+            if let Some(user) = draft.state.by_id::<User>(id).filter(|user| !user.disabled) {
+                draft.emit(Event::UserPut(User {
+                    disabled: true,
+                    disabled_by,
+                    generation: user.generation + 1,
+                    ..user
+                }));
             }
         }
         Disabled::Device(id) => {
-            let device = draft.state.by_id::<Device>(id).filter(|device| !device.revoked);
-            let Some(device) = device else { return false };
-            if device.disabled != disabled {
-                draft.emit(Event::DevicePut(Device { disabled, ..device }));
+            if let Some(device) = draft.state.by_id::<Device>(id).filter(|device| !device.revoked && !device.disabled) {
+                draft.emit(Event::DevicePut(Device { disabled: true, disabled_by, ..device }));
             }
         }
     }
-    true
 }
 
 fn disable_user(draft: &mut Draft, id: Id) -> Result<(), Rejected> {

@@ -79,6 +79,7 @@ pub(crate) fn change_in(draft: &mut Draft, directory: Id, change: &ChangeGroup) 
         users: Vec::new(),
         ..group.clone()
     };
+    register::former_members::remove(draft, change.id, &change.remove);
     if changed == group && added.is_empty() && removed.is_empty() {
         return Ok(());
     }

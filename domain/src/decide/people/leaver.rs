@@ -52,7 +52,7 @@ pub(crate) fn guarded(
 impl State {
     /// If the actor is an API token: the administrator whose departure has suspended it.
     pub fn suspending_maker(&self, actor: &Actor) -> Option<Maker> {
-        let token = self.by_id::<Token>(actor.id.filter(|_| actor.kind == ActorKind::Token)?)?;
+        let token = self.by_id::<Token>(actor.id.filter(|_| actor.kind == ActorKind::Token && !self.replays_tail)?)?;
         self.departed_maker(CredentialKind::AdminToken, token.maker)
     }
 

@@ -119,6 +119,9 @@ fn set_member(draft: &mut Draft, group: Group, user: &User, joins: bool) -> Resu
     if joins {
         list.users.retain(|listed| listed.id != user.id || !has_passed(listed.expires_ms, draft.now_ms()));
     }
+    if !joins {
+        register::former_members::remove(draft, list.id(), &[user.id()]);
+    }
     if list.users.iter().any(|listed| listed.id == user.id) == joins {
         return Ok(());
     }

@@ -387,7 +387,10 @@ impl State {
     /// could check the membership behind such a login.
     pub fn codes_sign_in(&self, user: &User) -> bool {
         let provider = user.directory.and_then(|id| self.by_id::<Directory>(id)?.login);
-        provider.is_none_or(|provider| provider.codes() == Codes::SignIn && !provider.is_github())
+        let signs_in = |provider: &spec::Directory| {
+            provider.codes() == Codes::SignIn || (self.replays_tail && provider.codes == 0)
+        };
+        provider.is_none_or(|provider| signs_in(&provider) && !provider.is_github())
     }
 
     /// The login on a device.

@@ -218,8 +218,17 @@ fn a_login_with_a_code_waits_for_its_answer_and_gets_only_one() {
 }
 
 #[test]
+fn a_code_signs_in_past_the_provider_only_if_the_directory_says_so() {
+    let (mut replica, ann) = replica();
+    replica.done(replica.owner(), key(EnrolKind::Device, "ann", 1));
+    replica.done(replica.enrolment(), enrol(EnrolKind::Device, 1));
+    assert!(replica.state.logins_of(ann).is_empty());
+}
+
+#[test]
 fn a_login_by_code_ends_like_any_other() {
     let (mut replica, ann) = replica();
+    replica.done(replica.owner(), put(spec::Directory { codes: spec::Codes::SignIn as i32, ..settings() }));
     replica.done(replica.owner(), key(EnrolKind::Device, "ann", 1));
     let device = *replica.done(replica.enrolment(), enrol(EnrolKind::Device, 1)).last().unwrap();
     let login = replica.state.login_on(device).unwrap();

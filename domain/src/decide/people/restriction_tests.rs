@@ -159,7 +159,7 @@ fn a_login_is_recent_only_if_the_provider_says_so() {
 
 #[test]
 fn a_directory_can_restrict_codes_to_enrolling_the_device() {
-    let mut company = Company::new(&[PROVIDER]);
+    let mut company = Company::new(&[&PROVIDER.replace("client_id", "codes: sign_in, client_id")]);
     let ann = company.push("ann", "1");
     company.admin(testing::key(EnrolKind::Device, "ann", 2));
     company.0.done(company.0.enrolment(), testing::enrol(EnrolKind::Device, 1));

@@ -147,8 +147,8 @@ fn nobody_enables_an_administrator_who_outranks_them_or_whom_an_owner_disabled()
     let mut company = Company::new();
     let (helpdesk, admin) = (company.token(AdminRole::Helpdesk, &[]), company.token(AdminRole::Admin, &[]));
     let (ann, boss) = (company.ann, company.boss);
-    company.owner_does(disable(ann, true));
-    company.replica.done(helpdesk.clone(), disable(ann, false));
+    company.replica.done(admin.clone(), disable(ann, true));
+    company.forbids(&helpdesk, disable(ann, false));
     company.replica.done(helpdesk.clone(), disable(boss, true));
     company.forbids(&helpdesk, disable(boss, false));
     company.replica.done(admin.clone(), disable(boss, false));

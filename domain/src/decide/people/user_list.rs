@@ -1,5 +1,6 @@
 //! The lists of members of the groups that were created here.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::local_group;
@@ -46,7 +47,7 @@ pub(crate) fn put(
         row.users = respelt;
         draft.put_unrevised(old);
     }
-    keep_end_dates(draft, &mut users, &row, rollback.is_some());
+    keep_end_dates(draft, &mut users, &row, rollback);
     let has_leads = !draft.loosens && draft.state.is_lead(row.id());
     if rollback.is_some() && (row.role() != AdminRole::Unspecified || has_leads) {
         keep_only_present(&mut users, &row.users);
@@ -135,22 +136,27 @@ fn keep_only_present(users: &mut Vec<Reference>, present: &[Reference]) {
     });
 }
 
-/// An omitted date stays, and a rollback extends no membership. With `loosens`, only one that has ended still needs a new date.
-fn keep_end_dates(draft: &Draft, users: &mut [Reference], present: &Group, is_rollback: bool) {
+/// An omitted date stays, and a rollback extends no membership. Where a membership only denies, the later date is the stricter.
+/// With `loosens`, only one that has ended still needs a new date.
+fn keep_end_dates(draft: &Draft, users: &mut [Reference], present: &Group, rollback: Option<&Rollback>) {
     let key = |user: &Reference| user.id.ok_or_else(|| user.name.to_lowercase());
-    let dated = present.users.iter().filter(|user| user.expires_ms != 0);
-    let dates = BTreeMap::from_iter(dated.map(|user| (key(user), user.expires_ms)));
+    let dates = LazyCell::new(|| BTreeMap::from_iter(present.users.iter().map(|user| (key(user), user.expires_ms))));
+    let has_dates = present.users.iter().any(|user| user.expires_ms != 0);
+    let denies = LazyCell::new(|| draft.state.denying(present.id()).is_some());
+    let grants = LazyCell::new(|| !*denies || super::end_date::may_grant(draft.state, present));
     for user in users {
-        let old_ms = if dates.is_empty() { 0 } else { dates.get(&key(user)).copied().unwrap_or_default() };
-        let is_kept = match is_rollback {
-            true => !draft.loosens && is_later(user.expires_ms, old_ms),
-            false => user.expires_ms == 0 && (!draft.loosens || has_passed(old_ms, draft.now_ms())),
+        let new_ms = if user.expires_ms == u64::MAX { 0 } else { user.expires_ms };
+        let stored_ms = (has_dates || rollback.is_some()).then(|| dates.get(&key(user)).copied()).flatten();
+        let old_ms = stored_ms.or_else(|| rollback?.last_member_date(&present.display_name, user.id?));
+        let is_kept = |old_ms: &u64| match rollback {
+            _ if *old_ms == new_ms => false,
+            Some(_) if draft.loosens => false,
+            Some(_) if is_later(new_ms, *old_ms) => *grants,
+            Some(_) => *denies,
+            None if user.expires_ms != 0 => false,
+            None => (!draft.loosens || has_passed(*old_ms, draft.now_ms())) && *grants,
         };
-        if is_kept {
-            user.expires_ms = old_ms;
-        } else if user.expires_ms == u64::MAX {
-            user.expires_ms = 0;
-        }
+        user.expires_ms = old_ms.filter(is_kept).unwrap_or(new_ms);
     }
 }
 

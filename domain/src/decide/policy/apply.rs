@@ -82,7 +82,7 @@ pub(crate) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
     }
     for (object, one) in puts.into_iter().filter(|(object, _)| !object.is_published()) {
         let object = Object::clone(&super::former_names::updated(draft.state, then, object));
-        let object = &restrictions::keep(draft, &original, object, rollback.is_some());
+        let object = &restrictions::keep(draft, &original, object, rollback.as_ref());
         check_secrets_stay(draft, object, &one.secrets)?;
         put(draft, object, one.compiled.as_ref(), rollback.as_ref())?;
         secret::put_fields(draft, table_of(object.key().kind), &one.secrets)?;

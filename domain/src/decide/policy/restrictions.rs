@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use super::rollback::Rollback;
 use crate::command::{Apply, Rejected};
 use crate::decide::Draft;
 use crate::decide::cluster::organisation;
@@ -16,13 +17,15 @@ use crate::state::{IndexKey, Table};
 use crate::{State, end_date, words};
 
 /// Completes an object with the restrictions that stay. `before` is the state before the transaction.
-pub(super) fn keep(draft: &Draft, before: &State, mut object: Object, is_rollback: bool) -> Object {
+pub(super) fn keep(draft: &Draft, before: &State, mut object: Object, rollback: Option<&Rollback>) -> Object {
     // An organisation is renamed by deleting it.
     let state = if matches!(object, Object::Organisation(_)) { before } else { &*draft.state };
+    let key = object.key();
+    let deleted = || Some(policy_until(rollback.filter(|_| key.kind == Kind::Policy)?.last_policy_date(&key.name)?));
     if !draft.loosens
-        && let Some(stored) = state.restrictions_of(&object.key())
+        && let Some(stored) = state.restrictions_of(&key).or_else(deleted)
     {
-        object.keep_restrictions(&stored, is_rollback);
+        object.keep_restrictions(&stored, rollback.is_some());
     }
     object.drop_loosening_words();
     object
@@ -87,10 +90,7 @@ impl State {
                 let row = self.find::<Segment>(name).filter(|row| (row.idle_ms, row.absolute_ms) != (0, 0))?;
                 Object::Segment(row.spec(self))
             }
-            Kind::Policy => {
-                let expires = end_date::text(self.find::<Policy>(name)?.expires_ms);
-                Object::Policy(spec::Policy { expires, ..spec::Policy::default() })
-            }
+            Kind::Policy => policy_until(self.find::<Policy>(name)?.expires_ms),
             Kind::Region
             | Kind::Zone
             | Kind::ConnectorGroup
@@ -105,4 +105,8 @@ impl State {
             | Kind::Delegation => return None,
         })
     }
+}
+
+fn policy_until(expires_ms: u64) -> Object {
+    Object::Policy(spec::Policy { expires: end_date::text(expires_ms), ..spec::Policy::default() })
 }

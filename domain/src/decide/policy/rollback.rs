@@ -2,22 +2,52 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::Id;
 use crate::command::{Rejected, RejectedCode};
 use crate::register::NamingObject;
 use crate::rows::{Delegation, Policy, Reference, Segment};
+use crate::rows::{Group, Revision};
 use crate::spec::{Key, Kind};
 use crate::state::{IndexKey, State};
+use crate::state::{Table, decoded};
 
 /// The revision that a transaction returns to.
 pub(crate) struct Rollback {
     pub then: State,
+    /// The last end dates that later revisions have replaced: of policies by name, and of members by group and user.
+    policy_dates: BTreeMap<IndexKey, u64>,
+    member_dates: BTreeMap<(IndexKey, Id), u64>,
 }
 
 impl Rollback {
     pub fn to(state: &State, number: u64) -> Result<Self, Rejected> {
         let missing =
             || Rejected::new(RejectedCode::NotFound, format!("revision {number} is not in the retained history"));
-        Ok(Self { then: state.at_revision(number).ok_or_else(missing)? })
+        let then = state.at_revision(number).ok_or_else(missing)?;
+        let mut rollback = Self { then, policy_dates: BTreeMap::new(), member_dates: BTreeMap::new() };
+        let later = state.rows::<Revision>().filter(|revision| revision.number > number);
+        for replaced in later.flat_map(|revision| revision.replaced).filter(|replaced| !replaced.row.is_empty()) {
+            let name = IndexKey::name(&replaced.name);
+            if replaced.table == Table::Policy as u32 {
+                rollback.policy_dates.insert(name, decoded::<Policy>(&replaced.row).expires_ms);
+            } else if replaced.table == Table::Group as u32 {
+                let users = decoded::<Group>(&replaced.row).users.into_iter();
+                rollback
+                    .member_dates
+                    .extend(users.filter_map(|user| Some(((name.clone(), user.id?), user.expires_ms))));
+            }
+        }
+        Ok(rollback)
+    }
+
+    /// The end date that a policy had when it was deleted.
+    pub fn last_policy_date(&self, name: &str) -> Option<u64> {
+        self.policy_dates.get(&IndexKey::name(name)).copied()
+    }
+
+    /// The same for a member who was removed from a list.
+    pub fn last_member_date(&self, group: &str, user: Id) -> Option<u64> {
+        self.member_dates.get(&(IndexKey::name(group), user)).copied()
     }
 
     /// The state with the configuration of that revision.

@@ -25,7 +25,10 @@ pub(crate) fn follow(draft: &mut Draft, event: &Event) {
         Event::MembersChanged(change) if !change.removed.is_empty() && draft.state.has_former_members() => {
             let user = |number: &u32| draft.state.find_id(Table::User, &IndexKey::Number(*number));
             let users = BTreeSet::from_iter(change.removed.iter().filter_map(user));
-            change.group.inspect(|group| remove(draft, *group, &users));
+            // The event of the removal stands for these.
+            for row in without(draft, change.group.into_iter().flat_map(|group| series(draft, group)), &users) {
+                draft.put_quiet(&row);
+            }
         }
         _ => {}
     }
@@ -40,10 +43,12 @@ pub(crate) fn hold(draft: &mut Draft, group: Id, users: Vec<Id>) {
     }
 }
 
-/// After an explicit removal of users who are no longer members: releases them from a group, and from those that it has replaced.
-pub(crate) fn remove(draft: &mut Draft, group: Id, users: &BTreeSet<Id>) {
-    for row in without(draft, draft.state.same_as(group).into_iter().chain([group]), users) {
-        draft.put_quiet(&row);
+/// Releases users whom somebody removes from a group, although they are no longer in it.
+pub(crate) fn remove(draft: &mut Draft, group: Id, users: &[Id]) {
+    if draft.state.has_former_members() {
+        for row in without(draft, series(draft, group), &BTreeSet::from_iter(users.iter().copied())) {
+            draft.emit(Event::HolderPut(row));
+        }
     }
 }
 
@@ -53,6 +58,11 @@ pub(crate) fn release(draft: &mut Draft, pairs: &[HolderPair]) {
     for row in without(draft, pairs.iter().map(|pair| pair.earlier), &users) {
         draft.emit(Event::HolderPut(row));
     }
+}
+
+/// A group, and those that it has replaced.
+fn series(draft: &Draft, group: Id) -> impl Iterator<Item = Id> + use<> {
+    draft.state.same_as(group).into_iter().chain([group])
 }
 
 /// The rows of these groups that change if the users are no longer among their former members.

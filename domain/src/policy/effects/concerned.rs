@@ -257,6 +257,10 @@ impl Concerned {
     fn add_heirs(&mut self, sides: Sides<'_>) {
         let predecessors = |state: &State, id| state.by_id::<Holder>(id).unwrap_or_default().predecessors;
         let mut ids = BTreeSet::from_iter(changed::<Holder>(sides).into_iter().map(|(_, row)| row.id()));
+        for group in &ids {
+            let [old, new] = sides.map(|side| BTreeSet::from_iter(side.state.former_members(*group)));
+            old.symmetric_difference(&new).for_each(|user| self.add_principal(sides, Principal::User(*user)));
+        }
         ids.retain(|id| predecessors(sides[0].state, *id) != predecessors(sides[1].state, *id));
         for state in sides.map(|it| it.state) {
             for id in state.heirs(ids.iter().copied()).iter().chain(&ids) {

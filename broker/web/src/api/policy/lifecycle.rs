@@ -57,10 +57,18 @@ pub(crate) fn check_no_wider(state: &State, apply: &Apply) -> Result<(), Problem
     let written = Vec::from_iter(apply.puts.iter().filter_map(|put| segment(put.object.clone()?)));
     // Hosts that the same change gives to another application do not fall to a wider one.
     let moved = BTreeSet::from_iter(written.iter().flat_map(|own| own.hosts.iter().chain(&own.networks)));
+    others.retain(|other| !written.iter().any(|new| new.name.eq_ignore_ascii_case(&other.name)));
+    others.extend(written.iter().cloned());
     others.retain(|other| !other.networks.is_empty() || other.hosts.iter().any(|host| host.starts_with('*')));
     for mut own in gone {
         own.hosts.retain(|host| !moved.contains(host));
         own.networks.retain(|network| !moved.contains(network));
+        if state.is_disabled(&Key { kind: Kind::Segment, name: own.name.clone() }) && !own.shares_address {
+            let located = own.hosts.iter().filter_map(|host| {
+                state.find::<selvedge_domain::rows::Location>(selvedge_domain::state::IndexKey::name(host))
+            });
+            own.networks.extend(Vec::from_iter(located.flat_map(|row| row.addresses)));
+        }
         if let Some(wider) = others.iter().find(|other| Deletion::takes_over(other, &own)) {
             let why =
                 format!("without `{}`, everybody with access to `{}` could reach its hosts", own.name, wider.name);

@@ -51,7 +51,8 @@ fn helpdesk_cannot_enable_a_user_whom_the_owner_disabled() {
 
 #[test]
 fn a_local_twin_is_disabled_with_the_directorys_user_unless_it_is_an_owner() {
-    let ways: [fn(&Replica, Id) -> (Actor, Body); 3] = [
+    type Way = fn(&Replica, Id) -> (Actor, Body);
+    let ways: [Way; 3] = [
         |replica, id| (replica.owner(), disable(id, true)),
         |replica, id| (replica.directory(), Body::DeleteUser(DeleteUser { id, version: None })),
         |replica, id| {
