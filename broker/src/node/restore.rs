@@ -34,6 +34,7 @@ const CHANGES_TO_REPEAT: &str = "changes-to-repeat.txt";
 
 /// What a new epoch begins from.
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "a restore has only one")]
 pub enum From {
     /// A backup, which also has the issuer's keys.
     Backup(Unpacked),

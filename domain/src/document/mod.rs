@@ -303,8 +303,8 @@ fn is_default(name: &str, value: &Value) -> bool {
     match value {
         // `connector_groups` has no default: a segment without any must say so.
         Value::Sequence(items) => items.is_empty() && name != "connector_groups",
-        // Only an explicit `disabled: false` enables an object, and `prune` is true by default.
-        Value::Bool(set) => !set && !["disabled", "prune"].contains(&name),
+        // For these, `false` differs from leaving the field out.
+        Value::Bool(set) => !set && !["approve_devices", "disabled", "prune", "tls"].contains(&name),
         Value::Number(number) => name.ends_with("_timeout_s") && number.as_u64() == Some(0),
         Value::String(text) => text.is_empty(),
         _ => false,

@@ -95,7 +95,8 @@ fn a_deny_or_disabling_covers_every_way_that_no_administrator_has_named() {
         assert!(message.contains("this is also a server of `hr"), "{message}");
 
         cluster.apply(&HR.replace("tcp:", "shares_address: true, tcp:"));
-        assert_eq!(cluster.open_ways("client").split(' ').count(), 6, "{restriction}");
+        let open = cluster.open_ways("client");
+        assert!(open.starts_with("10.0.0.5:443 alias.corp.test:443"), "{restriction}: {open}");
     }
 }
 

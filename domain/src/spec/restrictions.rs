@@ -1,4 +1,4 @@
-//! The fields that restrict: end dates, approvals and lifetimes. Only an explicit word loosens them.
+//! The fields that restrict: end dates, approvals, lifetimes, regions and identity headers. Only an explicit word loosens them.
 
 use super::{Codes, Enrolling, Object, Policy};
 use crate::end_date::{self, NEVER};
@@ -43,6 +43,8 @@ impl Object {
                 keeper.keep("login_life_s", &mut new.login_life_s, &old.login_life_s, allowed);
             }
             (Self::WebApplication(new), Self::WebApplication(old)) => {
+                let allowed = [new.identity_headers.is_none(), old.identity_headers.is_none()];
+                keeper.keep("identity_headers", &mut new.identity_headers, &old.identity_headers, allowed);
                 let allowed = [new.token_life_s, old.token_life_s];
                 keeper.keep("token_life_s", &mut new.token_life_s, &old.token_life_s, allowed);
             }
@@ -50,7 +52,13 @@ impl Object {
                 let allowed = [new.life_ms(), old.life_ms()];
                 keeper.keep("life_s", &mut new.life_s, &old.life_s, allowed);
             }
+            (Self::Region(new), Self::Region(old)) => {
+                let allowed = [new.audit_boundary.is_empty(), old.audit_boundary.is_empty()];
+                keeper.keep("audit_boundary", &mut new.audit_boundary, &old.audit_boundary, allowed);
+            }
             (Self::Segment(new), Self::Segment(old)) => {
+                let allowed = [new.regions.is_empty(), old.regions.is_empty()];
+                keeper.keep("regions", &mut new.regions, &old.regions, allowed);
                 let allowed = [&new.idle_timeout_s, &old.idle_timeout_s].map(timeout);
                 keeper.keep("idle_timeout_s", &mut new.idle_timeout_s, &old.idle_timeout_s, allowed);
                 let allowed = [&new.absolute_timeout_s, &old.absolute_timeout_s].map(timeout);

@@ -170,6 +170,26 @@ fn a_restriction_outlasts_a_file_that_omits_it_and_a_rollback() {
 }
 
 #[test]
+fn regions_and_identity_headers_go_only_with_a_confirmation() {
+    let strict = "{kind: Region, name: eu, latitude: 1, longitude: 1, audit_boundary: eu}
+---
+{kind: ConnectorGroup, name: dc, region: eu}
+---
+{kind: Segment, name: crm, hosts: [crm.test], tcp: ['443'], connector_groups: [dc], regions: [eu]}
+---
+{kind: PortalGroup, name: apps, hostname: apps.example.com, region: eu}
+---
+{kind: WebApplication, name: crm, hostname: crm.example.com, portal_group: apps, segment: crm, identity_headers: {directories: [d], user: X-User}}";
+    for field in [", audit_boundary: eu", ", regions: [eu]", ", identity_headers: {directories: [d], user: X-User}"] {
+        let (mut office, bare) = (Office::new(strict), strict.replace(field, ""));
+        office.apply(&bare, Apply::default());
+        assert!(office.has(strict), "{field}");
+        office.apply(&bare, Apply { loosens: true, ..Apply::default() });
+        assert!(office.has(&bare), "{field}");
+    }
+}
+
+#[test]
 fn every_field_that_is_named_like_a_restriction_is_among_those() {
     let mut schemas = Vec::new();
     spec::Object::schemas(&mut schemas);

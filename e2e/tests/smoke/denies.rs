@@ -42,19 +42,13 @@ fn a_denied_network_applies_to_what_the_connector_resolves() {
 }
 
 #[test]
-fn apply_and_health_name_a_deny_that_can_be_passed_by_address() {
+fn health_names_a_denied_host_whose_address_is_unknown() {
     use_own_loopback();
-    let shop = Shop::open(1);
-    let permit = "{kind: Policy, name: lan, allow: {groups: [sales], segments: [lan]}}";
+    let shop = Shop::prepare(1);
     let deny = "{kind: Policy, name: no, deny: {users: [ann@test.example], segments: [shop]}}";
-    let advice = "add the addresses of these hosts to the `networks` of application `shop`";
-    assert!(apply(&shop, &[&segment(&shop, "lan", "networks: [127.0.0.0/8]"), permit, deny]).contains(advice));
-    let health = || said(&shop.deployment.run(&["health"]));
-    assert!(health().contains(advice), "{}", health());
-    apply(&shop, &[&segment(&shop, "shop", "hosts: [shop.internal], networks: [127.0.0.1]")]);
-    assert!(!health().contains(advice), "{}", health());
-    let ann = shop.deployment.client("ann", "ann@test.example");
-    assert_eq!(shop.nc(&ann, "127.0.0.1", shop.app.port()).2, Some(1));
+    apply(&shop, &[&segment(&shop, "lan", "networks: [127.0.0.0/8]"), deny]);
+    let health = said(&shop.deployment.run(&["health"]));
+    assert!(health.contains("no addresses are known for `shop.internal`"), "{health}");
 }
 
 #[test]
@@ -231,7 +225,7 @@ fn a_deny_of_a_delegated_application_covers_other_names_of_its_server() {
     assert!(!answers(&shop, "alias.pay.internal") && !answers(&shop, "127.0.0.1"));
     shop.deployment.ok(&["policy", "delete", "no"]);
     let effect = apply(&shop, &["{kind: Policy, name: no, deny: {users: [ann@test.example], segments: [db]}}"]);
-    assert!(effect.contains("may lose") && effect.contains("alias"), "{effect}");
+    assert!(effect.contains("1 user loses alias"), "{effect}");
     assert!(!answers(&shop, "alias.pay.internal") && !answers(&shop, "127.0.0.1"));
     let record = shop.deployment.ok(&["audit", "query", "--verdict", "denied", "--json"]);
     assert!(record.contains("this is also a server of `db`"), "{record}");

@@ -31,8 +31,9 @@ fn diff_members_deletions_and_rollbacks_say_who_gains_and_loses() {
     says("group remove-member temps ann@test.example", "`ann@test.example` was not a member of `temps`");
     says("group remove-member temps ann@test.example", "nothing changed");
     says("group add-member temps ann@test.example", "1 user loses shop (denied by `no`; group `temps`)");
+    says(&format!("revision rollback {revision} --dry-run"), "still denies former members of the group `temps`");
     says(
-        &format!("revision rollback {revision} --dry-run"),
+        &format!("revision rollback {revision} --dry-run --loosen"),
         "1 user gains shop (no longer denied by `no`; group `temps`)",
     );
     says("policy delete no", "1 user gains shop (no longer denied by `no`)");

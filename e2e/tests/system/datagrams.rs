@@ -16,14 +16,14 @@ const FILES: &str = "
 {kind: Zone, name: internal}
 {kind: Site, name: vpc}
 {kind: Workload, name: web, site: vpc, addresses: [10.0.1.10, 'fd00:1::10']}
-{kind: Segment, name: named, hosts: [live.internal, dead.internal, vault.internal], udp: ['7'], connector_groups: [dc]}
+{kind: Segment, name: named, hosts: [live.internal, dead.internal, '*.vault.internal'], udp: ['7'], connector_groups: [dc]}
 {kind: Segment, name: lan, networks: [10.7.0.0/24, 'fd00:7::/64'], udp: ['7', '8'], connector_groups: [dc]}
 {kind: Segment, name: vault, networks: [10.8.0.0/24], udp: ['7'], connector_groups: [dc]}
 {kind: Policy, name: ann, allow: {users: [ann@test.example], segments: [named, lan]}}
 {kind: Policy, name: web, allow: {workloads: [web], segments: [named, lan]}}
 {kind: Policy, name: no-vault, deny: {segments: [vault]}}";
 const CONNECTOR: &str = "allow = ['10.7.0.5:7-8', '10.7.0.9', '10.8.0.5', 'fd00:7::5']
-hosts = {'live.internal' = '10.7.0.5', 'dead.internal' = '10.7.0.9', 'vault.internal' = '10.8.0.5'}";
+hosts = {'live.internal' = '10.7.0.5', 'dead.internal' = '10.7.0.9', 'a.vault.internal' = '10.8.0.5'}";
 const MACHINES: [&str; 2] = ["laptop", "workload"];
 
 /// Also starts `box`, a container on the laptop. Returns none outside the namespaces.
@@ -112,13 +112,13 @@ fn only_live_and_permitted_hosts_answer_ping() {
         for target in ["-4 live.internal", "10.7.0.5", "fd00:7::5", "-s 4000 10.7.0.5"] {
             works(machine, &format!("ping -n -c 1 -W 10 {target}"), " 1 received");
         }
-        for target in ["dead.internal", "vault.internal"] {
+        for target in ["dead.internal", "a.vault.internal"] {
             works(machine, &format!("! ping -4 -n -c 1 -W 1.5 {target}"), " 0 received");
         }
         works(machine, "! ping -n -c 1 -W 10 10.7.0.6", "Packet filtered");
     }
     deployment.record("host.pinged", |it| it["host"] == "live.internal" && it["party"]["name"] == "web");
-    deployment.record("session.denied", |it| it["host"] == "vault.internal" && it["detail"] == "ping to 10.8.0.5");
+    deployment.record("session.denied", |it| it["host"] == "a.vault.internal" && it["detail"] == "ping to 10.8.0.5");
 
     works("box", "ping -n -c 1 -W 10 10.7.0.5", " 1 received");
     deployment.apply_lines("{kind: Policy, name: no-sharing, deny: {when: {forwarded: true}}}");

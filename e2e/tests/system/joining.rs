@@ -223,7 +223,7 @@ fn sessions_outlive_their_certificates_until_tokens_stop_or_the_rule_no_longer_m
     assert!(status == 403 && answer.to_string().contains("fresh token"), "{answer}");
 
     // With an hour to live, only the change can end them.
-    joining.rule(JOB);
+    joining.rule(&format!("{JOB}, life_s: 3600"));
     let is_renewed = |identity: &Value| identity["expires_ms"].as_i64() > Some((now_s() + 600) * 1_000);
     wait("renewals", || joining.listed()["identities"].as_array().unwrap().iter().all(is_renewed));
     joining.rule("claims: {repository: acme/shop}, workload: deploy");

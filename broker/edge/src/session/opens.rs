@@ -418,7 +418,14 @@ impl<'a> Denial<'a> {
 
     pub(crate) async fn by_policy(&self, state: &State, verdict: &Verdict) -> Refused {
         let record = self.record(state, verdict.reason.code(), Some(verdict));
-        let record = Denied { detail: verdict.same_server_cause().unwrap_or_default(), ..record };
+        let indexes = self.edge.decider.indexes(state);
+        let name = endpoint_of(self.open).map(|endpoint| endpoint.host).filter(|host| matches!(host, Host::Name(_)));
+        let is_by_address = !verdict.covering.is_empty() || verdict.closed_server.is_some();
+        let known = name.iter().filter(|_| is_by_address).flat_map(|host| indexes.segments.addresses_of(host));
+        let addresses = Vec::from_iter(known.map(ToString::to_string));
+        let resolution = (!addresses.is_empty()).then(|| format!("the name resolves to {}", addresses.join(", ")));
+        let detail = Vec::from_iter(resolution.into_iter().chain(verdict.same_server_cause())).join(": ");
+        let record = Denied { detail, ..record };
         self.answer(record, SessionCode::Refused).await
     }
 

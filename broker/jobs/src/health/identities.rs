@@ -41,10 +41,7 @@ pub(crate) fn twins(state: &State) -> Option<Finding> {
         format!("`{}`{}", local.user_name, if twin.is_enabled() { "" } else { " (disabled in the directory)" })
     };
     let names: Vec<String> = twins.iter().map(describe).collect();
-    let message = format!(
-        "these users also have a local account, which their directory cannot disable: {}",
-        words::some_of(&names)
-    );
+    let message = format!("these users also have a local account: {}", words::some_of(&names));
     let next = "run `selvedge user merge NAME`; to keep an owner's account, rename it with `selvedge user rename`";
     (!names.is_empty()).then(|| Finding::new(FindingKind::LocalTwins, Subject::Cluster, message, next.to_owned()))
 }

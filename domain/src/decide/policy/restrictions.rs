@@ -87,12 +87,16 @@ impl State {
             Kind::WebApplication => Object::WebApplication(Box::new(self.find::<WebApplication>(name)?.spec)),
             Kind::JoinRule => Object::JoinRule(Box::new(self.find::<JoinRule>(name)?.spec)),
             Kind::Segment => {
-                let row = self.find::<Segment>(name).filter(|row| (row.idle_ms, row.absolute_ms) != (0, 0))?;
+                let row = self.find::<Segment>(name)?;
+                ((row.idle_ms, row.absolute_ms) != (0, 0) || !row.regions.is_empty()).then_some(())?;
                 Object::Segment(row.spec(self))
             }
             Kind::Policy => policy_until(self.find::<Policy>(name)?.expires_ms),
-            Kind::Region
-            | Kind::Zone
+            Kind::Region => {
+                let audit_boundary = self.find::<crate::rows::Region>(name)?.audit_boundary;
+                Object::Region(spec::Region { audit_boundary, ..spec::Region::default() })
+            }
+            Kind::Zone
             | Kind::ConnectorGroup
             | Kind::SegmentGroup
             | Kind::Receiver

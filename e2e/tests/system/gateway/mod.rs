@@ -358,7 +358,7 @@ fn the_internet_is_closed_unless_a_policy_with_the_action_egress_names_it() {
         sites.deployment.apply("{kind: Segment, name: x, internet: true, networks: [10.0.0.0/8], tcp: ['80']}");
     assert!(said(&private).contains("is private"), "{}", said(&private));
     for (kind, name) in [("Policy", "bad"), ("Segment", "bad"), ("Policy", "all"), ("Segment", "all")] {
-        sites.deployment.ok(&["delete", kind, name]);
+        sites.deployment.ok(&["delete", kind, name, "--loosen"]);
     }
 
     // A suggestion for the wildcard keeps what is used, and closes the rest.

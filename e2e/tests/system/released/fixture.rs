@@ -134,7 +134,9 @@ impl Fixture {
                 let who = format!("{kind}={}", row[key].as_str().expect("a string"));
                 let reached = wait_for("an answer", || released.get_from(0, &format!("reach/what?{who}")));
                 let found = Vec::from_iter(rows(&reached["applications"]).iter().map(|row| row["segment"].clone()));
-                let expected = recorded[self.name][&who].as_array().cloned().unwrap_or_default();
+                let mut expected = recorded[self.name][&who].as_array().cloned().unwrap_or_default();
+                // A deny of `connect` now covers `egress`.
+                expected.retain(|application| row["user_name"] != "leo@compat.test" || application != "internet");
                 assert_eq!(found, expected, "{}: {who}", self.name);
             }
         }

@@ -484,7 +484,7 @@ mod tests {
             { "Zone": { "name": "internal" } },
             { "ConnectorGroup": { "name": "dc", "region": "eu" } },
             { "Segment": { "name": "crm", "hosts": ["crm.internal"], "tcp": ["8080", "9000-9010"],
-                "connector_groups": ["dc"] } },
+                "connector_groups": ["dc"], "idle_timeout_s": 0, "absolute_timeout_s": 0 } },
             { "Policy": { "name": "crm", "cedar": "permit(principal, action, resource in Segment::\"crm\");" } },
         ]))
         .unwrap()
