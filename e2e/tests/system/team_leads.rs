@@ -94,7 +94,8 @@ fn released_build_32067160_keeps_what_a_team_lead_manages_with_the_cli() {
     assert!(["kind: Delegation", "disabled: true", "expires:"].iter().all(|it| before.contains(it)), "{before}");
     std::fs::write(&export, released("get -o yaml")).unwrap();
     released(&format!("apply --prune -f {}", text(&export)));
-    assert_eq!(deployment.ok(&words("get -o yaml")), before);
+    // That CLI leaves out its own default, which only restricts.
+    assert_eq!(deployment.ok(&words("get -o yaml")), before.replace("codes: sign_in\n", ""));
 
     // An administrator's file has disabled it now.
     assert!(
