@@ -233,6 +233,11 @@ pub(super) fn explained(
     }
     if let Some(cause) = verdict.same_server_cause() {
         explanation.message += &format!(": {cause}");
+        if let (Some(super::ClosedServer::Disabled(name)), Reason::ApplicationDisabled) =
+            (&verdict.closed_server, &verdict.reason)
+        {
+            explanation.change = Some(format!("enable application `{name}`, or set `shares_address: true` on it"));
+        }
     }
     if verdict.allowed && request.context.resolved.is_none() {
         explanation.message += &super::same_server::reservation(segments, policies, request, &verdict, found.as_ref());

@@ -184,7 +184,7 @@ impl State {
     }
 
     /// The holders who are the same as this one.
-    pub(crate) fn same_as(&self, id: Id) -> BTreeSet<Id> {
+    pub fn same_as(&self, id: Id) -> BTreeSet<Id> {
         let mut same = BTreeSet::new();
         let mut open = vec![id];
         while let Some(id) = open.pop() {

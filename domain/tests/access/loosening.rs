@@ -318,6 +318,13 @@ fn a_member_whom_a_file_leaves_out_of_a_denied_group_stays_denied_until_released
             let earlier = office.replica.state.group_id_named("contractors").unwrap();
             office.apply(objects, change);
             assert!(!office.allows_ann(), "{deny}");
+            if !objects.is_empty() {
+                let mut repeated = Office::new(&start);
+                [false, true]
+                    .into_iter()
+                    .for_each(|loosens| _ = repeated.apply(objects, Apply { loosens, ..Apply::default() }));
+                assert!(repeated.allows_ann(), "{deny}");
+            }
             let released = vec![HolderPair { earlier, later: office.ann }];
             office
                 .replica

@@ -110,7 +110,7 @@ pub fn with_hint(mut error: anyhow::Error) -> anyhow::Error {
     if let Some(api::Error::Refused { code, detail, .. }) = error.downcast_mut::<api::Error>()
         && code.as_str() == "unconfirmed"
     {
-        detail.push_str(": to delete it anyway, run `selvedge app delete --force`");
+        detail.push_str(": to delete it anyway, run `selvedge delete Segment NAME --loosen`");
     }
     error
 }

@@ -114,7 +114,7 @@ pub(crate) async fn run(command: Revision, global: &Global) -> anyhow::Result<Ex
                 let query =
                     [("restores", to.to_string()), ("drop_tests", drop_tests.to_string()), super::effects::query()];
                 let answer: Verbatim<ApplyAnswer> =
-                    client.change_with(Method::POST, "/api/v1/apply", &query, &body, wait).await?;
+                    client.change_with(Method::POST, "/api/v1/apply", &query, &body, wait).await.map_err(with_hint)?;
                 revision = answer.revision;
                 exit = tell(answer, dry_run)?;
             }
@@ -122,6 +122,15 @@ pub(crate) async fn run(command: Revision, global: &Global) -> anyhow::Result<Ex
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn with_hint(mut error: crate::api::Error) -> crate::api::Error {
+    if let crate::api::Error::Refused { code, detail, .. } = &mut error
+        && code.as_str() == "unconfirmed"
+    {
+        detail.push_str(": to roll back anyway, add `--loosen`");
+    }
+    error
 }
 
 async fn diff(client: &Client, from: u64, to: Option<u64>) -> anyhow::Result<ExitCode> {

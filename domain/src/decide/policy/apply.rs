@@ -71,6 +71,7 @@ pub(crate) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
         None => Vec::new(),
     };
     super::disabling::check_no_copies(draft, change)?;
+    restrictions::spare_organisation(draft, change, &mut deletes)?;
     deletes.sort_by_key(|key| std::cmp::Reverse(rank(key.kind)));
     for key in &deletes {
         delete(draft, key)?;
@@ -88,7 +89,7 @@ pub(crate) fn apply(draft: &mut Draft, change: &Apply) -> Result<(), Rejected> {
         secret::put_fields(draft, table_of(object.key().kind), &one.secrets)?;
     }
     super::disabling::all(draft, change, then)?;
-    restrictions::keep_removed(draft, &original)?;
+    restrictions::keep_denied_members(draft, change, &original);
     if draft.state.position() != before {
         if seen.iter().any(|key| key.kind == Kind::Segment) {
             publish::displace(draft)?;

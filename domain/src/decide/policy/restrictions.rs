@@ -31,29 +31,52 @@ pub(super) fn keep(draft: &Draft, before: &State, mut object: Object, rollback: 
     object
 }
 
-/// After all changes: keeps the restrictions of what the transaction has deleted or left out.
-pub(super) fn keep_removed(draft: &mut Draft, before: &State) -> Result<(), Rejected> {
-    if draft.loosens {
+/// Turns the deletion of an organisation that has restrictions into a change that keeps only those.
+pub(super) fn spare_organisation(draft: &mut Draft, change: &Apply, deletes: &mut Vec<Key>) -> Result<(), Rejected> {
+    let is_replaced = change.puts.iter().any(|put| matches!(put.object, Some(Object::Organisation(_))));
+    let Some(old) = draft.state.rows::<Organisation>().next().filter(|_| !draft.loosens && !is_replaced) else {
         return Ok(());
-    }
-    if let Some(old) = before.rows::<Organisation>().next().filter(|_| draft.state.count(Table::Organisation) == 0) {
-        let mut bare = Object::Organisation(spec::Organisation { name: old.spec.name.clone(), ..Default::default() });
-        let kept = bare.keep_restrictions(&Object::Organisation(old.spec), false);
-        if let (Object::Organisation(bare), [_, ..]) = (bare, &kept[..]) {
-            organisation::put(draft, &bare)?;
-        }
-    }
-    // A form or command names the member whom it removes.
-    if !draft.picks_living {
-        for list in draft.state.snapshot_of(Table::Group).rows_not_in::<Group>(&before.snapshot_of(Table::Group)) {
-            if before.group_head(list.id()).is_some() && draft.state.denying(list.id()).is_some() {
-                let listed = BTreeSet::from_iter(list.users.iter().filter_map(|user| user.id));
-                let left = Vec::from_iter(members(before, list.id()).filter(|user| !listed.contains(user)));
-                former_members::hold(draft, list.id(), left);
-            }
-        }
+    };
+    let is_it =
+        |key: &Key| key.kind == Kind::Organisation && IndexKey::name(&key.name) == IndexKey::name(&old.spec.name);
+    let Some(at) = deletes.iter().position(is_it) else { return Ok(()) };
+    let mut bare = Object::Organisation(spec::Organisation { name: old.spec.name.clone(), ..Default::default() });
+    let kept = bare.keep_restrictions(&Object::Organisation(old.spec), false);
+    if let (Object::Organisation(bare), [_, ..]) = (bare, &kept[..]) {
+        deletes.remove(at);
+        organisation::put(draft, &bare)?;
     }
     Ok(())
+}
+
+/// After all changes: the members whom a denied group's list has left out stay denied, unless the transaction loosens.
+pub(super) fn keep_denied_members(draft: &mut Draft, change: &Apply, before: &State) {
+    // A form or command names the member whom it removes.
+    if draft.picks_living {
+        return;
+    }
+    if draft.loosens {
+        for put in &change.puts {
+            if let Some(Object::Group(list)) = &put.object
+                && let Some(list) = draft.state.listed_group(&list.name)
+            {
+                let position = draft.state.position();
+                former_members::remove_all(draft, list.id());
+                if draft.state.position() != position {
+                    // Previews and revisions show changed objects.
+                    crate::decide::people::user_list::store(draft, &list);
+                }
+            }
+        }
+        return;
+    }
+    for list in draft.state.snapshot_of(Table::Group).rows_not_in::<Group>(&before.snapshot_of(Table::Group)) {
+        if before.group_head(list.id()).is_some() && draft.state.denying(list.id()).is_some() {
+            let listed = BTreeSet::from_iter(list.users.iter().filter_map(|user| user.id));
+            let left = Vec::from_iter(members(before, list.id()).filter(|user| !listed.contains(user)));
+            former_members::hold(draft, list.id(), left);
+        }
+    }
 }
 
 impl State {
@@ -65,7 +88,14 @@ impl State {
             remains.map(|row| Object::Organisation(spec::Organisation { name: row.spec.name, ..Default::default() }));
         let warning = |mut object: Object| {
             let Key { kind, name } = object.key();
-            let kept = object.keep_restrictions(&self.restrictions_of(&object.key())?, change.restores.is_some());
+            let kept = match &object {
+                Object::Group(list) => {
+                    let dates = self.member_end_dates(&self.listed_group(&name)?);
+                    let omits = |user: &String| dates.contains_key(user) && !list.expires.contains_key(user);
+                    Vec::from_iter(list.users.iter().any(omits).then_some("expires"))
+                }
+                _ => object.keep_restrictions(&self.restrictions_of(&object.key())?, change.restores.is_some()),
+            };
             let fields = Vec::from_iter(kept.iter().map(|field| format!("`{field}`")));
             (!kept.is_empty()).then(|| {
                 format!(

@@ -52,6 +52,12 @@ pub(crate) fn remove(draft: &mut Draft, group: Id, users: &[Id]) {
     }
 }
 
+/// Releases all former members of a group.
+pub(crate) fn remove_all(draft: &mut Draft, group: Id) {
+    let users = Vec::from_iter(series(draft, group).flat_map(|id| draft.state.former_members(id)));
+    remove(draft, group, &users);
+}
+
 /// An administrator releases users. In each pair, the group is the earlier holder.
 pub(crate) fn release(draft: &mut Draft, pairs: &[HolderPair]) {
     let users = BTreeSet::from_iter(pairs.iter().map(|pair| pair.later));

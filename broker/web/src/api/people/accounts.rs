@@ -134,6 +134,11 @@ pub(crate) async fn regroup(
     let outside = changes.remove.iter().filter(|_| state.by_id::<User>(user).is_some()).filter(is_outside);
     let inherited = state.inherited(user, &own).groups;
     notes.extend(outside.map(|group| {
+        let has_left =
+            |id: Id| state.same_as(id).into_iter().chain([id]).any(|id| state.former_members(id).contains(&user));
+        if state.editable_group_ids(group).into_iter().any(has_left) {
+            return format!("`{}` had left `{group}`, and is now released from its denies", groups.user);
+        }
         let is_restricted = state.editable_group_ids(group).iter().any(|id| inherited.contains(id));
         let remark =
             if is_restricted { ", but inherits its denies through their name: see `selvedge name show`" } else { "" };

@@ -332,7 +332,7 @@ pub(crate) async fn prepare(
         } else {
             request.objects.iter_mut().filter_map(Object::delegated_to_mut).for_each(String::clear);
         }
-        let is_confirmed = request.confirm_deletes || request.dry_run || is_rollback || scope.is_some();
+        let is_confirmed = request.confirm_deletes || request.dry_run || scope.is_some();
         let apply = build(&state, &sealer, scope.as_ref(), request)?;
         if !is_confirmed && !apply.loosens {
             super::lifecycle::check_no_wider(&state, &apply)?;

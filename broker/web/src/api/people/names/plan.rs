@@ -91,6 +91,12 @@ impl Plan {
                 command.different.extend(earlier.into_iter().map(|earlier| HolderPair { earlier, later }));
             }
             (_, Settlement::Released) => unreachable!("`new` has handled it"),
+            (None, _) if former.iter().any(|group| !state.former_members(*group).is_empty()) => {
+                let why = format!(
+                    "the former members of `{name}` are still denied: preview their release with `--release --dry-run`"
+                );
+                return Err(Problem::conflict(why));
+            }
             (None, _) if former.len() < state.holders_ever(kind, text).len() => {
                 return Err(Problem::conflict(format!("several directories have `{name}`: write `directory/{name}`")));
             }
