@@ -32,7 +32,7 @@ impl Tour {
         let again = self.nc(SEAT, apps::TICKETS, b"hello\n").await?;
         ensure!(again.text().contains("HELLO"), "access that was in use is denied: {}", again.err);
         let unused = self.nc(SEAT, apps::WIKI, b"hello\n").await?;
-        self.world.cli.ok(&["revision", "rollback", &before, "--wait", "enforced"]).await?;
+        self.world.cli.ok(&["revision", "rollback", &before, "--loosen", "--wait", "enforced"]).await?;
         ensure!(!unused.text().contains("HELLO"), "unused access is still allowed");
         let gap_ms = session.longest_gap_ms();
         Ok(format!("an open session continued (longest gap {gap_ms:.0} ms); unused access is now denied"))

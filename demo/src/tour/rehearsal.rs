@@ -25,7 +25,7 @@ impl Tour {
         ensure!(applied.code == Some(0), "{}", applied.err);
         let refused = self.nc(SEAT, apps::CHAT, b"hello\n").await?;
         let cli = &self.world.cli;
-        cli.ok(&["revision", "rollback", &before, "--wait", "enforced"]).await?;
+        cli.ok(&["revision", "rollback", &before, "--loosen", "--wait", "enforced"]).await?;
         ensure!(!refused.text().contains("HELLO"), "the change had no effect");
         let again = self.nc(SEAT, apps::CHAT, b"hello\n").await?;
         ensure!(again.text().contains("HELLO"), "the rollback had no effect: {}", again.err);
