@@ -105,7 +105,7 @@ struct Agent {
 ///
 /// **Errors**: only for problems found before it starts; after that it retries indefinitely.
 pub async fn run(service: Service) -> Result<(), Error> {
-    let config = Config::load(&service.file)?;
+    let config = Config::load(&service.file).inspect_err(|_| close_with_last_settings())?;
     need_root()?;
     let end = End::open(&config.state, config.via.clone());
     if end.as_ref().is_err_and(|error| !matches!(error, state::Error::InUse(_) | state::Error::NotEnrolled(_))) {
@@ -131,6 +131,7 @@ pub async fn run(service: Service) -> Result<(), Error> {
     let has_died = !stored.take_stopped() && had_pid;
     state_file::or_report(pid);
     stored.save_pid()?;
+    stored.save_settings(&config)?;
     let started = block_in_place(|| Filter::start(config.clone(), rules.clone(), filter::bind()?));
     let filter = started.inspect_err(|_| drop((!had_pid).then(|| stored.remove_pid())))?;
     let (guard, mut standby) = (filter.guard.clone(), Standby::start(&filter.guard.config.load())?);
@@ -202,6 +203,14 @@ pub async fn run(service: Service) -> Result<(), Error> {
     let _ = supervisor.await;
     info!("agent stopped");
     Ok(())
+}
+
+/// Without a valid configuration, only systemd can name the state directory.
+fn close_with_last_settings() {
+    let Some(state) = std::env::var_os("STATE_DIRECTORY") else { return };
+    if let Some(config) = state_file::or_report(Stored::new(state.as_ref()).settings()) {
+        retrying(close_if_enforced(&config));
+    }
 }
 
 /// An agent that cannot start because of a damaged file leaves its host as a crash would, not open.

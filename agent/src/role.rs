@@ -10,6 +10,7 @@ use selvedge_link::streams::Links;
 
 use super::Config;
 use super::guard::Guard;
+use super::stored::Stored;
 
 /// How long the first start waits for its rules.
 const FIRST_RULES_WAIT: Duration = Duration::from_secs(15);
@@ -43,6 +44,7 @@ impl Role for AgentRole {
         fixed.keep("cgroup", &mut new.cgroup, &old.cgroup);
         fixed.keep("health", &mut new.health, &old.health);
         fixed.keep("via", &mut new.via, &old.via);
+        Stored::new(&new.state).save_settings(&new).map_err(|error| format!("cannot store the settings: {error}"))?;
         self.guard.config.store(Arc::new(new));
         Ok(fixed.0)
     }

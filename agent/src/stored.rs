@@ -9,7 +9,7 @@ use selvedge_domain::rows::{Enforcement, Mode};
 use selvedge_proto::identity::sha256;
 use selvedge_proto::state_file::{self, REBUILT};
 
-use super::config::OnFailure;
+use super::config::{Config, OnFailure};
 
 /// Begins `rules`: the tag and length of field 1000, which has the SHA-256 of the rest. Earlier builds skip the field.
 const CHECKSUM_FIELD: &[u8] = &[0xc2, 0x3e, 32];
@@ -34,6 +34,16 @@ impl Stored {
 
     pub(super) fn save_rules(&self, rules: &Rules) -> io::Result<()> {
         self.replace("rules", &encode(rules))
+    }
+
+    /// The configuration that the agent last accepted, as far as the firewall needs it.
+    pub(super) fn settings(&self) -> Result<Option<Config>, state_file::Error> {
+        let path = self.0.join("settings.json");
+        state_file::read(&path, REBUILT, |bytes| Config::of_standby(&path, &String::from_utf8_lossy(bytes)))
+    }
+
+    pub(super) fn save_settings(&self, config: &Config) -> io::Result<()> {
+        self.replace("settings.json", config.for_standby().as_bytes())
     }
 
     /// The process that runs the agent, or did until its standby took over.

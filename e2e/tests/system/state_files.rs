@@ -33,7 +33,7 @@ const DISPENSABLE: [(&str, &str); 13] = [
 ];
 
 /// Files and directories that are left alone, with the reason.
-const UNCHECKED: [(&str, &str); 11] = [
+const UNCHECKED: [(&str, &str); 12] = [
     ("LOCK", "it is only locked"),
     ("ballast", "it only reserves space"),
     ("log", "the Raft log has its own checksums and tests"),
@@ -44,6 +44,7 @@ const UNCHECKED: [(&str, &str); 11] = [
     ("audit-index", "it is rebuilt from the journal by the search that needs it"),
     ("snapshots", "they are copies of the state, with their own checksums"),
     ("backups", "they are signed, and only a restore reads them"),
+    ("settings.json", "every start with a valid configuration replaces it"),
     ("renewals.json", "only a renewal reads it, and reports the damage then"),
 ];
 

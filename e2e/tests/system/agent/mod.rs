@@ -334,6 +334,14 @@ fn an_enforcement_rolls_back_without_a_broker_and_outlives_its_agent_once_confir
         site.passes("old", &to_web)
             && !site.hosts.run("web", "iptables -t security -S; ip6tables -t security -S").1.contains("SELVEDGE")
     );
+
+    // So the host is as after a reboot. An invalid configuration does not leave it open.
+    let config = site.deployment.path("web.toml");
+    let state = site.deployment.path("web").display().to_string();
+    std::fs::write(&config, "essentials = 22").expect("the configuration");
+    let agent = format!("STATE_DIRECTORY={state} {} agent run --config {}", binary().display(), config.display());
+    assert!(!site.hosts.run("web", &agent).0);
+    assert!(!site.passes("old", &to_web) && site.passes("old", "curl -sS 10.0.1.20:22"));
 }
 
 #[test]
