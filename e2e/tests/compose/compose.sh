@@ -46,9 +46,7 @@ reaches_wiki
 step "a backup is restored on empty volumes"
 page 'backup create'
 mkdir restore
-backups=(backups/*.backup)
-cp "${backups[-1]}" restore/last.backup
-cp recovery.key restore
+cp -r backups recovery.key restore
 logs >>containers.log
 docker compose down -v
 sed -i /^SELVEDGE_SETTINGS=web.admin_from/d .env
