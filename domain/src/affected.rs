@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use crate::command::Subject;
 use crate::event::{Deleted, Envelope, Event};
 use crate::policy::{Edits, PolicyIndex, Principal, members};
-use crate::rows::{Group, User};
+use crate::rows::{Group, PortalToken, User};
 use crate::segment::SegmentIndex;
 use crate::state::{IndexKey, Table, decoded};
 use crate::{Id, State};
@@ -40,7 +40,9 @@ impl Affected {
     /// Reads the events that led to a state. The result is incomplete while it [needs indexes](Self::needs_indexes).
     pub fn by<'a>(state: &State, events: impl IntoIterator<Item = &'a Envelope>) -> Self {
         let mut affected = Self::default();
+        let mut changes_roles = false;
         for envelope in events {
+            changes_roles |= envelope.event.as_ref().is_some_and(may_take_role);
             match &envelope.event {
                 // Nobody has a session with a new identity yet.
                 Some(Event::EphemeralPut(identity)) if identity.id == envelope.id => {}
@@ -54,6 +56,9 @@ impl Affected {
             }
         }
         affected.add_heirs(state);
+        if changes_roles {
+            affected.principals.extend(state.suspended_portal_tokens().iter().map(PortalToken::principal));
+        }
         affected
     }
 
@@ -264,5 +269,14 @@ impl Affected {
     fn identity(&mut self, subject: Subject) {
         self.revokes = true;
         self.identities.insert(subject);
+    }
+}
+
+/// Returns true if an administrator may have lost their role, and with it the tokens that they created for workloads.
+fn may_take_role(event: &Event) -> bool {
+    match event {
+        Event::UserPut(_) | Event::MembersChanged(_) | Event::GroupPut(_) | Event::AccountPut(_) => true,
+        Event::Deleted(deleted) => [Table::User as u32, Table::Account as u32].contains(&deleted.table),
+        _ => false,
     }
 }

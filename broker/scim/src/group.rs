@@ -121,6 +121,7 @@ async fn change(
                 members: members.map(|ids| GroupMembers { ids }),
                 add,
                 remove: wish.remove.into_iter().collect(),
+                has_nested_group: nested.is_some(),
             };
             Ok((Body::ChangeGroup(change), unknown, nested))
         })

@@ -85,6 +85,9 @@ pub struct ChangeGroup {
     /// Members to remove; unknown ones are ignored.
     #[prost(message, repeated, tag = "7")]
     pub remove: Vec<Id>,
+    /// The request also added a group, in which the removed users may be. They stay under this group's denies.
+    #[prost(bool, tag = "8")]
+    pub has_nested_group: bool,
 }
 
 /// A complete member list.

@@ -115,6 +115,7 @@ fn samples() -> Vec<Body> {
             members: Some(GroupMembers { ids: vec![id(6), id(8)] }),
             add: vec![id(9)],
             remove: vec![id(10)],
+            has_nested_group: false,
         }),
         Body::DeleteGroup(DeleteGroup { id: id(7), version: Some(2) }),
         Body::CreateEnrolKey(CreateEnrolKey {

@@ -192,15 +192,7 @@ fn members_and_users_agree_and_a_deleted_groups_number_is_not_reused() {
         replica.state.groups_of(&row).map(|group| group.display_name).collect::<Vec<_>>()
     };
     assert_eq!(names(&replica, ann), ["sales"]);
-    let change = ChangeGroup {
-        id: sales,
-        version: None,
-        display_name: None,
-        external_id: None,
-        members: None,
-        add: vec![],
-        remove: vec![ann],
-    };
+    let change = ChangeGroup { id: sales, remove: vec![ann], ..ChangeGroup::default() };
     replica.done(directory.clone(), Body::ChangeGroup(change));
     assert!(names(&replica, ann).is_empty());
     replica.done(directory.clone(), Body::DeleteGroup(DeleteGroup { id: sales, version: None }));
@@ -254,7 +246,16 @@ fn members_of_a_large_group_are_stored_in_rows_of_limited_size() {
     let change = |add: &[Id], remove: &[Id]| {
         let (add, remove) = (add.to_vec(), remove.to_vec());
         let (version, display_name, external_id, members) = (None, None, None, None);
-        Body::ChangeGroup(ChangeGroup { id: group, version, display_name, external_id, members, add, remove })
+        Body::ChangeGroup(ChangeGroup {
+            id: group,
+            version,
+            display_name,
+            external_id,
+            members,
+            add,
+            remove,
+            has_nested_group: false,
+        })
     };
     let rows = |replica: &Replica| replica.state.rows::<rows::Members>().collect::<Vec<_>>();
     let numbers = |replica: &Replica| rows(replica).into_iter().flat_map(|row| row.users).collect::<Vec<_>>();

@@ -130,6 +130,12 @@ pub fn is_known_attribute(state: &State, name: &str) -> bool {
 /// Why a `forbid` would never be evaluated after the transaction `puts`, with the correction.
 pub fn never_evaluated(state: &State, put: &ApplyPut, puts: &[ApplyPut]) -> Option<String> {
     let (Some(Object::Policy(written)), Some(compiled)) = (&put.object, &put.compiled) else { return None };
+    if let Some(application) = private_in_egress_deny(state, written, puts) {
+        return Some(format!(
+            "policy `{}`: application `{application}` is not on the internet, so a deny of `egress` never applies: remove `action`",
+            written.name
+        ));
+    }
     if !compiled.template.contains("\"assume\"") && !compiled.template.contains("\"account\"") {
         return None;
     }
@@ -181,6 +187,17 @@ pub fn never_evaluated(state: &State, put: &ApplyPut, puts: &[ApplyPut]) -> Opti
          connecting"
             .to_owned(),
     )
+}
+
+fn private_in_egress_deny<'a>(state: &State, policy: &'a spec::Policy, puts: &[ApplyPut]) -> Option<&'a String> {
+    let rule = policy.deny.as_ref().filter(|rule| rule.action() == spec::Action::Egress)?;
+    rule.segments.iter().find(|name| {
+        let given = objects(puts).find_map(|object| match object {
+            Object::Segment(segment) if is_same_name(&segment.name, name) => Some(segment.internet || segment.exit),
+            _ => None,
+        });
+        given.or_else(|| state.find::<Segment>(IndexKey::name(name)).map(|row| row.internet)) == Some(false)
+    })
 }
 
 /// Refuses a literal that no account equals.

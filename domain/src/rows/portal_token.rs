@@ -1,6 +1,7 @@
 //! Tokens with which programs use web applications.
 
 use super::{Maker, Row, User, WebApplication, Workload, by_id};
+use crate::credential::CredentialKind;
 use crate::id::Id;
 use crate::policy::Principal;
 use crate::state::{IndexKey, Shared, State, Table};
@@ -42,10 +43,15 @@ pub struct PortalToken {
     #[prost(bool, tag = "11")]
     pub revoked: bool,
 }
-by_id!(PortalToken, Table::PortalToken, |r| vec![
-    IndexKey::Shared(Shared::Owner(r.owner), r.id()),
-    IndexKey::Shared(Shared::Named(r.application), r.id()),
-]);
+by_id!(PortalToken, Table::PortalToken, |r| {
+    let shared = [Shared::Owner(r.owner), Shared::Named(r.application)];
+    let shared = shared.into_iter().chain(r.maker.is_some().then(created_by_administrators));
+    shared.map(|key| IndexKey::Shared(key, r.id())).collect()
+});
+
+fn created_by_administrators() -> Shared {
+    Shared::awaited("Maker", "")
+}
 
 impl PortalToken {
     /// Whose permissions apply.
@@ -65,9 +71,14 @@ impl PortalToken {
             || state.by_id::<WebApplication>(self.application).is_none()
     }
 
-    /// Until when it can be used; 0 if it is void. A GitHub user's token is suspended while they are signed in nowhere.
+    /// The administrator who created it, if it is suspended because they have left.
+    pub fn departed_maker(&self, state: &State) -> Option<Maker> {
+        state.departed_maker(CredentialKind::PortalToken, self.maker.clone())
+    }
+
+    /// Until when it can be used; 0 if it is void or suspended. A GitHub user's token is suspended while they are signed in nowhere.
     pub fn valid_until_ms(&self, state: &State) -> u64 {
-        if self.is_void(state) {
+        if self.is_void(state) || self.departed_maker(state).is_some() {
             return 0;
         }
         self.expires_ms.min(state.github_checks_until_ms(self.owner).unwrap_or(u64::MAX))
@@ -80,6 +91,13 @@ impl PortalToken {
 }
 
 impl State {
+    /// The tokens that would work, had their creators not left.
+    pub(crate) fn suspended_portal_tokens(&self) -> Vec<PortalToken> {
+        let mut tokens: Vec<PortalToken> = self.sharing(&created_by_administrators());
+        tokens.retain(|token| !token.has_ended(self, self.time_ms()) && token.departed_maker(self).is_some());
+        tokens
+    }
+
     /// The tokens of a user or workload that have not ended.
     pub fn portal_tokens_of(&self, owner: Id, now_ms: u64) -> Vec<PortalToken> {
         let mut tokens: Vec<PortalToken> = self.sharing(&Shared::Owner(owner));

@@ -1,4 +1,4 @@
-//! The fields that restrict: end dates, approvals, lifetimes, regions and identity headers. Only an explicit word loosens them.
+//! The fields that restrict: end dates, approvals, lifetimes, regions, identity headers and what records omit. Only an explicit word loosens them.
 
 use super::{Codes, Enrolling, Object, Policy};
 use crate::end_date::{self, NEVER};
@@ -59,10 +59,19 @@ impl Object {
             (Self::Segment(new), Self::Segment(old)) => {
                 let allowed = [new.regions.is_empty(), old.regions.is_empty()];
                 keeper.keep("regions", &mut new.regions, &old.regions, allowed);
+                if new.exit {
+                    let allowed = [!new.hide_destinations, !old.hide_destinations];
+                    keeper.keep("hide_destinations", &mut new.hide_destinations, &old.hide_destinations, allowed);
+                }
                 let allowed = [&new.idle_timeout_s, &old.idle_timeout_s].map(timeout);
                 keeper.keep("idle_timeout_s", &mut new.idle_timeout_s, &old.idle_timeout_s, allowed);
                 let allowed = [&new.absolute_timeout_s, &old.absolute_timeout_s].map(timeout);
                 keeper.keep("absolute_timeout_s", &mut new.absolute_timeout_s, &old.absolute_timeout_s, allowed);
+            }
+            // A field may move from one list to the other.
+            (Self::Receiver(new), Self::Receiver(old)) if new.drop.is_empty() && new.hash.is_empty() => {
+                keeper.keep("drop", &mut new.drop, &old.drop, [true, old.drop.is_empty()]);
+                keeper.keep("hash", &mut new.hash, &old.hash, [true, old.hash.is_empty()]);
             }
             (Self::Policy(new), Self::Policy(old)) if new.expires != old.expires => {
                 let mut allowed = [&new.expires, &old.expires].map(|text| end_date::parse(text).unwrap_or(u64::MAX));

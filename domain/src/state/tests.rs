@@ -215,6 +215,7 @@ impl StoredReplica {
                     members: (d % 4 == 0).then(|| GroupMembers { ids: users(self) }),
                     add: vec![self.user(d)],
                     remove: vec![self.user(c)],
+                    has_nested_group: d % 3 == 0,
                 };
                 (self.directory(b), Body::ChangeGroup(change))
             }

@@ -89,10 +89,10 @@ pub fn survivor<'a>(state: &State, model: &'a Model) -> Option<&'a Credential> {
                     is_leavers && state.need(credential.actor.as_ref().unwrap(), Permission::Manage).is_ok()
                 }
                 CredentialKind::JoinToken | CredentialKind::Code | CredentialKind::Invitation => is_leavers && works(),
-                // These belong to a directory, a workload or another user.
+                CredentialKind::PortalToken => credential.user.is_none() && is_leavers && works(),
+                // These belong to a directory, to the configuration or to another user.
                 CredentialKind::ScimToken
                 | CredentialKind::JoinRule
-                | CredentialKind::PortalToken
                 | CredentialKind::Phone
                 | CredentialKind::Login => false,
             }
@@ -170,7 +170,7 @@ fn a_restriction_outlasts_a_file_that_omits_it_and_a_rollback() {
 }
 
 #[test]
-fn regions_and_identity_headers_go_only_with_a_confirmation() {
+fn regions_identity_headers_and_omissions_from_records_go_only_with_a_confirmation() {
     let strict = "{kind: Region, name: eu, latitude: 1, longitude: 1, audit_boundary: eu}
 ---
 {kind: ConnectorGroup, name: dc, region: eu}
@@ -179,8 +179,18 @@ fn regions_and_identity_headers_go_only_with_a_confirmation() {
 ---
 {kind: PortalGroup, name: apps, hostname: apps.example.com, region: eu}
 ---
-{kind: WebApplication, name: crm, hostname: crm.example.com, portal_group: apps, segment: crm, identity_headers: {directories: [d], user: X-User}}";
-    for field in [", audit_boundary: eu", ", regions: [eu]", ", identity_headers: {directories: [d], user: X-User}"] {
+{kind: WebApplication, name: crm, hostname: crm.example.com, portal_group: apps, segment: crm, identity_headers: {directories: [d], user: X-User}}
+---
+{kind: Segment, name: out, exit: true, tcp: ['443'], connector_groups: [dc], hide_destinations: true}
+---
+{kind: Receiver, name: lake, address: 'lake.test:6514', drop: [party.source], hash: [party.name]}";
+    for field in [
+        ", hide_destinations: true",
+        ", drop: [party.source], hash: [party.name]",
+        ", audit_boundary: eu",
+        ", regions: [eu]",
+        ", identity_headers: {directories: [d], user: X-User}",
+    ] {
         let (mut office, bare) = (Office::new(strict), strict.replace(field, ""));
         office.apply(&bare, Apply::default());
         assert!(office.has(strict), "{field}");
@@ -301,6 +311,21 @@ fn the_members_of_a_deleted_group_stay_denied_until_its_directory_removes_them()
             office.replica.done(office.replica.directory(), Body::ChangeGroup(ChangeGroup { id, ..change }));
         }
         assert!(office.allows_ann(), "{deny}");
+    }
+}
+
+#[test]
+fn a_member_who_moves_into_a_nested_group_stays_denied() {
+    for deny in DENIES {
+        let mut office = Office::new(OPEN);
+        let ann = office.ann;
+        let id = office.push_group(vec![ann]);
+        office.apply(deny, Apply::default());
+        for (has_nested_group, is_allowed) in [(true, false), (true, false), (false, true)] {
+            let change = ChangeGroup { id, remove: vec![ann], has_nested_group, ..Default::default() };
+            office.replica.done(office.replica.directory(), Body::ChangeGroup(change));
+            assert_eq!(office.allows_ann(), is_allowed, "{deny}");
+        }
     }
 }
 

@@ -29,8 +29,11 @@ fn commands_rename_disable_roll_back_and_delete() {
     let listed = deployment.get("objects");
     assert!(!listed["objects"].to_string().contains("disabled") && listed["disabled"][0]["name"] == "handbook");
 
-    let rolled_back = run(&format!("revision rollback {}", before["revision"]));
-    assert!(rolled_back.contains("renamed to `wiki`") && rolled_back.contains("`wiki` enabled"), "{rolled_back}");
+    let rollback = format!("revision rollback {}", before["revision"]);
+    let rolled_back = run(&rollback);
+    assert!(rolled_back.contains("renamed to `wiki`"), "{rolled_back}");
+    assert!(run("get app wiki -o yaml").contains("disabled: true"));
+    assert!(run(&format!("{rollback} --loosen")).contains("`wiki` enabled"));
     run("policy create not-revenue --app wiki --deny revenue");
     assert!(run("app delete wiki --with-dependents --dry-run").contains("`not-revenue` would be deleted"));
     run("group delete revenue --with-dependents");

@@ -155,15 +155,7 @@ async fn load_groups(client: &Arc<Client>, groups: &Groups, ids: &Arc<Vec<Id>>) 
             }));
             let id = made.await?.ids.first().copied().context("the new group has no ID")?;
             for part in parts {
-                let change = ChangeGroup {
-                    id,
-                    version: None,
-                    display_name: None,
-                    external_id: None,
-                    members: None,
-                    add: part.to_vec(),
-                    remove: Vec::new(),
-                };
+                let change = ChangeGroup { id, add: part.to_vec(), ..ChangeGroup::default() };
                 client.propose(Body::ChangeGroup(change)).await?;
             }
             Ok::<_, anyhow::Error>(members.len())

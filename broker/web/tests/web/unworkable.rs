@@ -46,3 +46,12 @@ async fn a_stored_rule_that_cannot_work_is_a_finding_and_can_be_applied_again() 
     let health = get(&server, "health").await;
     assert!(health["findings"].as_array().unwrap().iter().any(|one| one["kind"] == "object_invalid"), "{health}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deny_of_egress_to_a_private_application_is_refused() {
+    let server = Server::new().await;
+    apply(&server, "", json!({ "objects": objects() }), 200).await;
+    let file = "{kind: Policy, name: no-crm, deny: {action: egress, segments: [crm]}}";
+    let refused = apply(&server, "", json!({ "objects": [testing::objects(file)[0].object] }), 422).await;
+    assert!(refused["detail"].as_str().unwrap().contains("`crm` is not on the internet"), "{refused}");
+}

@@ -54,7 +54,7 @@ pub enum Revision {
         /// Roll back even if this deletes a policy test that expects a denial, and allows that access
         #[arg(long)]
         drop_tests: bool,
-        /// Also undo end dates, approvals, shorter lifetimes, additions to denied groups and removals of leads
+        /// Also undo disabling, end dates, approvals, shorter lifetimes, additions to denied groups and removals of leads
         #[arg(long)]
         loosen: bool,
         /// Wait until the change is `committed` by a majority or `enforced` by every broker (exits with 1 on timeout)
@@ -96,7 +96,18 @@ pub(crate) async fn run(command: Revision, global: &Global) -> anyhow::Result<Ex
             let (_, then) = restored(then);
             let comparable = Vec::from_iter(now.iter().filter(|object| !rebound.contains(&object.key())).cloned());
             let parts = bulk::parts(&comparable, &then, gone(&now, &then))?;
-            let has_disabled = now.iter().any(|object| object.disabled().is_some());
+            let disabled = Vec::from_iter(now.iter().filter(|object| object.disabled().is_some()).map(Object::key));
+            let was_disabled =
+                BTreeSet::from_iter(then.iter().filter(|object| object.disabled().is_some()).map(Object::key));
+            let disabled_since = disabled.iter().filter(|key| !was_disabled.contains(key));
+            let disabled_since = Vec::from_iter(disabled_since.map(|key| format!("{:?} `{}`", key.kind, key.name)));
+            if !loosen && !disabled_since.is_empty() {
+                warn(format_args!(
+                    "only `--loosen` enables what was disabled since: {}",
+                    output::some_of(&disabled_since)
+                ));
+            }
+            let enables = loosen && !disabled.is_empty();
             if parts.len() > 1 {
                 anyhow::ensure!(!dry_run, "{}: `--dry-run` is limited to one transaction", bulk::SEVERAL);
                 warn(format_args!("{}: applying them in {} transactions", bulk::SEVERAL, parts.len()));
@@ -107,7 +118,7 @@ pub(crate) async fn run(command: Revision, global: &Global) -> anyhow::Result<Ex
                 body.expect_revision = Some(revision);
                 body.loosen = loosen;
                 // Without the field, an object would stay disabled.
-                for object in body.objects.iter_mut().filter(|object| has_disabled && object.disabled().is_none()) {
+                for object in body.objects.iter_mut().filter(|object| enables && object.disabled().is_none()) {
                     object.set_disabled(Some(false));
                 }
                 body.reason = reason.clone().unwrap_or_else(|| format!("rollback to revision {to}"));

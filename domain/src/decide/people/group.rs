@@ -79,7 +79,13 @@ pub(crate) fn change_in(draft: &mut Draft, directory: Id, change: &ChangeGroup) 
         users: Vec::new(),
         ..group.clone()
     };
-    register::former_members::remove(draft, change.id, &change.remove);
+    let mut still_denied = Vec::new();
+    if !change.has_nested_group {
+        register::former_members::remove(draft, change.id, &change.remove);
+    } else if draft.state.denying(change.id).is_some() {
+        still_denied
+            .extend(removed.iter().filter_map(|user| draft.state.find_id(Table::User, &IndexKey::Number(*user))));
+    }
     if changed == group && added.is_empty() && removed.is_empty() {
         return Ok(());
     }
@@ -95,6 +101,7 @@ pub(crate) fn change_in(draft: &mut Draft, directory: Id, change: &ChangeGroup) 
     if !added.is_empty() || !removed.is_empty() {
         draft.emit(MembersChanged::event(draft.state, change.id, added, removed));
     }
+    register::former_members::hold(draft, change.id, still_denied);
     if let Some(old) = &old_identity {
         register::arrive(draft, HolderKind::Group, change.id, Some(old));
     }

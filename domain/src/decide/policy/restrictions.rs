@@ -11,7 +11,7 @@ use crate::decide::Draft;
 use crate::decide::cluster::organisation;
 use crate::decide::register::former_members;
 use crate::policy::members;
-use crate::rows::{Directory, Group, JoinRule, Organisation, Policy, PortalGroup, Segment, WebApplication};
+use crate::rows::{Directory, Group, JoinRule, Organisation, Policy, PortalGroup, Receiver, Segment, WebApplication};
 use crate::spec::{self, Key, Kind, Object};
 use crate::state::{IndexKey, Table};
 use crate::{State, end_date, words};
@@ -116,9 +116,11 @@ impl State {
             Kind::PortalGroup => Object::PortalGroup(self.find::<PortalGroup>(name)?.spec),
             Kind::WebApplication => Object::WebApplication(Box::new(self.find::<WebApplication>(name)?.spec)),
             Kind::JoinRule => Object::JoinRule(Box::new(self.find::<JoinRule>(name)?.spec)),
+            Kind::Receiver => Object::Receiver(self.find::<Receiver>(name)?.spec().into()),
             Kind::Segment => {
                 let row = self.find::<Segment>(name)?;
-                ((row.idle_ms, row.absolute_ms) != (0, 0) || !row.regions.is_empty()).then_some(())?;
+                ((row.idle_ms, row.absolute_ms) != (0, 0) || !row.regions.is_empty() || row.hide_destinations)
+                    .then_some(())?;
                 Object::Segment(row.spec(self))
             }
             Kind::Policy => policy_until(self.find::<Policy>(name)?.expires_ms),
@@ -129,7 +131,6 @@ impl State {
             Kind::Zone
             | Kind::ConnectorGroup
             | Kind::SegmentGroup
-            | Kind::Receiver
             | Kind::Posture
             | Kind::Group
             | Kind::Site

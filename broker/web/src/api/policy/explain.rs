@@ -590,6 +590,12 @@ fn unusable_token(context: &Context, state: &Applied, id: &str, endpoint: &Endpo
     let Some(token) = token.filter(|token| !token.has_ended(state, past::now_ms(context, state))) else {
         return Some(format!("token {id} has expired or was revoked"));
     };
+    if let Some(maker) = token.departed_maker(state) {
+        return Some(format!(
+            "token {id} is suspended, because `{}` created it and has left: adopt it with `selvedge key adopt --made-by {}`",
+            maker.name, maker.id
+        ));
+    }
     if token.valid_until_ms(state) <= past::now_ms(context, state) {
         return Some(format!("token {id} is suspended until its owner signs in with GitHub again"));
     }

@@ -221,10 +221,10 @@ fn unlimited(object: &Object) -> Option<String> {
         .then(|| format!("policy `{}` permits every {what}, including future ones", policy.name))
 }
 
-/// A policy whose action does not fit one of its segments.
+/// An allow rule whose action does not fit one of its segments.
 fn wrong_action(state: &State, object: &Object) -> Option<String> {
     let Object::Policy(policy) = object else { return None };
-    let rule = policy.allow.as_ref().or(policy.deny.as_ref().filter(|rule| rule.action() == Action::Egress))?;
+    let rule = policy.allow.as_ref()?;
     let is_egress = rule.action() == Action::Egress;
     let mut segments = rule.segments.iter().filter_map(|name| state.find::<Segment>(IndexKey::name(name)));
     let segment = segments.find(|segment| segment.internet != is_egress)?;
