@@ -351,6 +351,7 @@ impl Client {
         let body = &serde_json::to_value(body).map_err(Error::Request)?;
         let key = uuid::Uuid::now_v7().to_string();
         let deadline = Instant::now() + CHANGE_DEADLINE;
+        let is_dry_run = body["dry_run"] == true;
         let mut unknown = false;
         let mut throttle = Throttle::new();
         loop {
@@ -371,7 +372,8 @@ impl Client {
                         tried.push((shown(endpoint), why));
                     }
                     Attempt::Unknown(why) => {
-                        unknown = true;
+                        unknown = !is_dry_run;
+                        reached = true;
                         tried.push((shown(endpoint), why));
                     }
                     Attempt::NotReached(why) => tried.push((shown(endpoint), format!("cannot connect: {why}"))),

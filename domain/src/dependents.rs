@@ -3,6 +3,8 @@
 //! **Invariant:** a rule that loses its last subject or application is deleted: with an empty list it would match all.
 //! **Invariant:** a deny rule is changed only if it protects nothing that remains.
 
+use std::collections::BTreeMap;
+
 use crate::name::is_in_zone;
 use crate::segment::parse_network;
 use crate::spec::{Key, Kind, Object, Policy, Rule, Segment, Zone};
@@ -62,6 +64,37 @@ impl Deletion {
             }
         }
         deletion
+    }
+
+    /// Plans several deletions, each on top of those before it.
+    pub fn plan_all(mut objects: Vec<Object>, keys: &[Key]) -> Self {
+        let mut all = Self::default();
+        let mut changed = BTreeMap::new();
+        for key in keys {
+            let one = Self::plan(&objects, key);
+            objects.retain(|object| !one.deletes.contains(&object.key()));
+            for new in one.changed {
+                if let Some(old) = objects.iter_mut().find(|object| object.key() == new.key()) {
+                    let mut next = new.clone();
+                    // The next plan finds a rule's names in its Cedar.
+                    if let (Object::Policy(next), Object::Policy(old)) = (&mut next, &*old) {
+                        next.cedar.clone_from(&old.cedar);
+                    }
+                    *old = next;
+                }
+                changed.insert(new.key(), new);
+            }
+            for deleted in one.deletes {
+                changed.remove(&deleted);
+                if !all.deletes.contains(&deleted) {
+                    all.deletes.push(deleted);
+                }
+            }
+            all.kept.extend(one.kept);
+            all.blockers.extend(one.blockers);
+            all.wider.extend(one.wider);
+        }
+        Self { changed: changed.into_values().collect(), ..all }
     }
 
     /// Returns true if an application's policies would decide about a host of another one, once that is deleted.
@@ -161,6 +194,18 @@ fn serves_only(zone: &Zone, own: &Segment, others: &[&Segment]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_rule_goes_with_the_last_of_several_deleted_groups() {
+        let rules = "{kind: Policy, name: both, allow: {groups: [a, b]}}\n---\n\
+            {kind: Policy, name: more, allow: {groups: [a, b, c]}}";
+        let objects = Vec::from_iter(crate::testing::objects(rules).into_iter().filter_map(|put| put.object));
+        let plan =
+            Deletion::plan_all(objects, &["a", "b"].map(|name| Key { kind: Kind::Group, name: name.to_owned() }));
+        assert_eq!(Vec::from_iter(plan.deletes.iter().map(|key| key.name.as_str())), ["a", "b", "both"]);
+        let [Object::Policy(more)] = &plan.changed[..] else { panic!("{:?}", plan.changed) };
+        assert_eq!((&more.allow.as_ref().unwrap().groups[..], more.cedar.as_str()), (&["c".to_owned()][..], ""));
+    }
 
     #[test]
     fn no_list_is_emptied_and_no_deny_is_lifted() {

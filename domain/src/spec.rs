@@ -5,6 +5,7 @@
 
 mod channel;
 mod check;
+mod conditions;
 mod delegation;
 mod directory;
 mod edit;

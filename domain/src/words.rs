@@ -4,8 +4,9 @@ mod change;
 mod fields;
 
 pub use fields::{field, label};
+pub use selvedge_types::notices::AWAITS_APPROVAL;
 pub use selvedge_types::span;
-pub use selvedge_types::target::{InvalidTarget, host_and_port};
+pub use selvedge_types::target::{InvalidTarget, account_in, host_and_port};
 use serde_json::Value;
 
 /// Items of a long list that are named.

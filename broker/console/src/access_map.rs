@@ -50,7 +50,8 @@ impl AccessMap {
     /// The caller has checked that the visitor may read the configuration.
     pub fn of(context: &Context, focus: Focus) -> Self {
         let state = context.cluster.state();
-        Self::new(&paths(&state, &context.decider.indexes(&state).policies, focus))
+        let indexes = context.decider.indexes(&state);
+        Self::new(&paths(&state, &indexes.segments, &indexes.policies, focus))
     }
 
     fn new(all: &[Path]) -> Self {

@@ -9,6 +9,7 @@ use selvedge_broker_web::api::review;
 use selvedge_broker_web::ask::Refused;
 use serde::Deserialize;
 
+use super::days;
 use crate::frame::{Frame, link, quoted, sentence, show};
 use crate::input::Query;
 use crate::target::Target;
@@ -28,6 +29,9 @@ pub(super) struct Asked {
     since: String,
     #[serde(default)]
     until: String,
+    /// The time zone of those days.
+    #[serde(default)]
+    zone: String,
     download: Option<Format>,
 }
 
@@ -51,10 +55,17 @@ struct Page {
 
 impl Page {
     fn download(&self, format: &str) -> String {
-        let Asked { application, user, since, until, .. } = &self.asked;
+        let Asked { application, user, since, until, zone, .. } = &self.asked;
         link(
             PATH,
-            &[("application", application), ("user", user), ("since", since), ("until", until), ("download", format)],
+            &[
+                ("application", application),
+                ("user", user),
+                ("since", since),
+                ("until", until),
+                ("zone", zone),
+                ("download", format),
+            ],
         )
     }
 }
@@ -67,7 +78,9 @@ pub(super) async fn page(visitor: Visitor, Query(asked): Query<Asked>) -> Result
         ("", name) => (Some(ReviewSubject::User(name.to_owned())), format!("--user {}", quoted(name))),
         (name, _) => (Some(ReviewSubject::Application(name.to_owned())), format!("--app {}", quoted(name))),
     };
-    let [since, until] = [&asked.since, &asked.until].map(|it| Some(it.trim().to_owned()).filter(|it| !it.is_empty()));
+    let since = days::start_of(asked.since.trim(), &asked.zone);
+    let until = days::end_of(asked.until.trim(), &asked.zone, visitor.ask.context.cluster.now_ms());
+    let [since, until] = [since, until].map(|time| Some(time).filter(|time| !time.is_empty()));
     let flags = [("--since", &since), (if since.is_some() { "--until" } else { "--at" }, &until)];
     let when =
         String::from_iter(flags.into_iter().filter_map(|(flag, it)| Some(format!(" {flag} {}", quoted(it.as_ref()?)))));

@@ -11,7 +11,7 @@ use selvedge_api::cluster::Drain;
 use selvedge_api::machines::{ApproveDevice, Deletion, ReadmissionAnswer, ReleaseAsked, Revoke};
 use selvedge_api::people::{GroupRole, UserOwner, Which, WhichLocalUser};
 use selvedge_api::phones::{DisablePhones, EnablePhones};
-use selvedge_api::sessions::Cut;
+use selvedge_api::sessions::{Cut, SessionList};
 use selvedge_api::updates::{ResumeRollouts, WhichRollouts};
 use selvedge_broker_web::ask::{ANSWER_TIMEOUT, Refused};
 use selvedge_domain::rows::EnrolKind;
@@ -195,8 +195,9 @@ pub(super) async fn change(visitor: &Visitor, method: &str, path: &str, body: &i
 }
 
 pub(super) async fn cut(visitor: &Visitor, body: &Cut) -> Result<(), Refused> {
-    let answers = visitor.ask.send::<IgnoredAny>("POST", "/api/v1/sessions/cut", body, ANSWER_TIMEOUT).await?;
-    if answers.missing.is_empty() {
+    let answers = visitor.ask.send::<SessionList>("POST", "/api/v1/sessions/cut", body, ANSWER_TIMEOUT).await?;
+    let was_found = body.session.is_some() && answers.rows().next().is_some();
+    if was_found || answers.missing.is_empty() {
         return Ok(());
     }
     let why =

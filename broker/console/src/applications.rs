@@ -10,11 +10,13 @@ use axum::response::Response;
 use selvedge_api::activity::ActivityQuery;
 use selvedge_api::audit::FoundList;
 use selvedge_api::config::ObjectList;
+use selvedge_api::health::{FindingKind, Health};
 use selvedge_api::machines::{ConnectorList, ConnectorView};
 use selvedge_api::record::Record;
 use selvedge_api::sessions::SessionList;
 use selvedge_broker_web::Context;
 use selvedge_broker_web::api::health::segment_of;
+use selvedge_domain::Permission;
 use selvedge_domain::policy::access_map::Focus;
 use selvedge_domain::rows::{self, PortalGroup, User, WebApplication};
 use selvedge_domain::segment::SegmentIndex;
@@ -98,8 +100,9 @@ pub(super) async fn page(
     let status = visitor.view.get("status");
     let mut rows = Vec::new();
     let mut down = 0;
+    let findings = findings(&visitor).await;
     for segment in segments.iter().filter(has_it) {
-        let (state, is_down) = summary(segment, &reaching(index, segment, &connectors));
+        let (state, is_down) = status_of(index, segment, &connectors, &findings);
         let (value, tone) = match is_down {
             _ if segment.disabled() => ("disabled", Tone::Off),
             true => ("problem", Tone::Bad),
@@ -114,7 +117,7 @@ pub(super) async fn page(
     let title = match (rows.len(), down) {
         (0, _) => "No applications".to_owned(),
         (all, 0) if segments.iter().any(Segment::disabled) => count(all, "application"),
-        (all, 0) => format!("{}, all reachable", count(all, "application")),
+        (all, 0) => format!("{}, no known problems", count(all, "application")),
         (_, down) => format!("{} with connectivity problems", count(down, "application")),
     };
     let frame = Frame::new(&visitor, "/console/applications", title, "selvedge app list")
@@ -184,6 +187,35 @@ fn reaching(index: &SegmentIndex, segment: &Segment, connectors: &ConnectorList)
 /// Returns true if a target (`host:port`) belongs to a segment.
 fn concerns(index: &SegmentIndex, segment: &Segment, target: &str) -> bool {
     segment_of(index, target).is_some_and(|matched| matched.name == segment.name)
+}
+
+/// The kind of each health finding about an application's servers, by its name. Team leads cannot read them.
+pub(super) async fn findings(visitor: &Visitor) -> BTreeMap<String, FindingKind> {
+    if !visitor.may(Permission::Read) {
+        return BTreeMap::new();
+    }
+    let health = visitor.ask.all::<Health>("/api/v1/health").await.unwrap_or_default();
+    let of = |kind| {
+        health
+            .rows()
+            .filter(move |(_, finding)| finding.is(kind))
+            .map(move |(_, finding)| (finding.subject.clone(), kind))
+    };
+    [FindingKind::ApplicationDegraded, FindingKind::ApplicationUnreachable].into_iter().flat_map(of).collect()
+}
+
+/// An application's status in words, and whether that is a problem.
+pub(super) fn status_of(
+    index: &SegmentIndex,
+    segment: &Segment,
+    connectors: &ConnectorList,
+    findings: &BTreeMap<String, FindingKind>,
+) -> (String, bool) {
+    match (summary(segment, &reaching(index, segment, connectors)), findings.get(&segment.name)) {
+        ((_, false), Some(FindingKind::ApplicationDegraded)) if !segment.disabled() => ("degraded".to_owned(), true),
+        ((_, false), Some(_)) if !segment.disabled() => ("unreachable".to_owned(), true),
+        (status, _) => status,
+    }
 }
 
 fn summary(segment: &Segment, connectors: &[Reaches]) -> (String, bool) {

@@ -51,6 +51,7 @@ function preview(form) {
   shown.setAttribute("aria-busy", "true");
   previewLater(async (signal) => {
     const body = new URLSearchParams([...new FormData(form)].map(([key, text]) => [key, String(text)]));
+    body.delete("once");
     const response = await fetch(url, { method: "POST", body, signal, redirect: "error" });
     if (!response.ok) return;
     shown.replaceChildren(...new DOMParser().parseFromString(await response.text(), "text/html").body.childNodes);

@@ -9,6 +9,8 @@ use serde::de::DeserializeOwned;
 
 use crate::frame::stopped;
 
+pub(crate) const TOO_LARGE: &str = "The form is too large. For large changes, use selvedge apply.";
+
 /// The query string.
 pub(crate) struct Query<T>(pub T);
 
@@ -41,9 +43,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Form<T> {
             FormRejection::FailedToDeserializeFormBody(error) => {
                 format!("{}. Go back and correct the form.", describe("field", &error.body_text()))
             }
-            _ if rejection.status() == StatusCode::PAYLOAD_TOO_LARGE => {
-                "The form is too large. For large changes, use selvedge apply.".to_owned()
-            }
+            _ if rejection.status() == StatusCode::PAYLOAD_TOO_LARGE => TOO_LARGE.to_owned(),
             _ => "The form could not be read. Go back and submit it again.".to_owned(),
         };
         Err(stopped(rejection.status(), "Invalid form", &why))

@@ -21,6 +21,7 @@ mod chart;
 mod cluster;
 mod connectors;
 mod credentials;
+mod days;
 mod devices;
 mod directories;
 mod directory_sync;
@@ -50,6 +51,7 @@ mod meaning;
 mod names;
 mod navigation;
 mod objects;
+mod once;
 mod outages;
 mod overview;
 mod people;
@@ -79,13 +81,18 @@ mod why;
 use std::sync::Arc;
 
 use axum::extract::DefaultBodyLimit;
-use axum::middleware::from_fn;
+use axum::middleware::{from_fn, from_fn_with_state};
 use axum::routing::{MethodRouter, get, post};
 use selvedge_broker_web::{Console, Context, Need, Route};
 
 /// The console's routes, for the web listener.
 pub fn console() -> Console {
-    Console { routes: routes(), live: live_pages() }
+    let submissions = once::Submissions::new();
+    let with_keys = |routes: Vec<Route>| {
+        let layer = from_fn_with_state(submissions.clone(), once::layer);
+        routes.into_iter().map(|route| Route { handlers: route.handlers.route_layer(layer.clone()), ..route }).collect()
+    };
+    Console { routes: with_keys(routes()), live: with_keys(live_pages()) }
 }
 
 /// All pages. Each checks the visitor's credential by asking the admin API.

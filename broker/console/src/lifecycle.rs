@@ -106,9 +106,8 @@ pub(super) async fn send(visitor: Visitor, Form(request): Form<Request>) -> Resu
             if !deletion.blockers.is_empty() {
                 return page(&visitor, &request, String::new()).await;
             }
-            let warnings = warnings(&deletion);
-            let draft = Draft::of(deletion.changed, &deletion.deletes, String::new());
-            (Draft { next: section(*kind).to_owned(), planned_at: revision.to_string(), ..draft }, warnings)
+            let (draft, warnings) = draft_of(revision, deletion);
+            (Draft { next: section(*kind).to_owned(), ..draft }, warnings)
         }
     };
     match review::of_form(&visitor, draft, warnings).await {
@@ -149,29 +148,33 @@ async fn page(visitor: &Visitor, request: &Request, problem: String) -> Result<R
 }
 
 async fn plan(visitor: &Visitor, request: &Request) -> Result<(u64, Deletion), Refused> {
-    let mut all: ObjectList = visitor.ask.own("/api/v1/objects?all_kinds=true").await?;
-    let key = Key { kind: request.kind, name: request.name.clone() };
-    // Only a list can have a twin among the local groups.
-    if key.kind == Kind::Group && review::with_key(&all.objects, &key).is_some() {
-        all.objects.extend(of_kind(&visitor.ask, Kind::Group).await?);
-    }
-    Ok((all.revision, Deletion::plan(&all.objects, &key)))
+    plan_all(visitor, &[Key { kind: request.kind, name: request.name.clone() }]).await
 }
 
-/// The warnings about deleting several objects without their dependents.
-///
-/// **Errors** if one of them could not be deleted alone.
-pub(super) async fn check_deletions(visitor: &Visitor, keys: &[Key]) -> Result<Vec<String>, Refused> {
-    let all: ObjectList = visitor.ask.own("/api/v1/objects?all_kinds=true").await?;
-    let mut found = Vec::new();
-    for key in keys.iter().filter(|key| command_noun(key.kind).is_some()) {
-        let deletion = Deletion::plan(&all.objects, key);
-        if let Some(why) = deletion.refusal() {
-            return Err(Refused { status: StatusCode::CONFLICT, why: format!("{}: {why}", key.name) });
-        }
-        found.extend(warnings(&deletion).into_iter().map(|warning| format!("{}: {warning}", key.name)));
+async fn plan_all(visitor: &Visitor, keys: &[Key]) -> Result<(u64, Deletion), Refused> {
+    let mut all: ObjectList = visitor.ask.own("/api/v1/objects?all_kinds=true").await?;
+    // Only a list can have a twin among the local groups.
+    if keys.iter().any(|key| key.kind == Kind::Group && review::with_key(&all.objects, key).is_some()) {
+        all.objects.extend(of_kind(&visitor.ask, Kind::Group).await?);
     }
-    Ok(found)
+    Ok((all.revision, Deletion::plan_all(all.objects, keys)))
+}
+
+/// The change that deletes several objects with their dependents, as each one's page would, and its warnings.
+///
+/// **Errors** if one of them has a dependent that must be changed first.
+pub(super) async fn deleting(visitor: &Visitor, keys: &[Key]) -> Result<(Draft, Vec<String>), Refused> {
+    let (revision, deletion) = plan_all(visitor, keys).await?;
+    match deletion.refusal() {
+        Some(why) => Err(Refused { status: StatusCode::CONFLICT, why }),
+        None => Ok(draft_of(revision, deletion)),
+    }
+}
+
+fn draft_of(revision: u64, deletion: Deletion) -> (Draft, Vec<String>) {
+    let warnings = warnings(&deletion);
+    let draft = Draft::of(deletion.changed, &deletion.deletes, String::new());
+    (Draft { planned_at: revision.to_string(), ..draft }, warnings)
 }
 
 fn dependents(deletion: &Deletion) -> Vec<Dependent> {

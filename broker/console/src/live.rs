@@ -20,6 +20,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tower::ServiceExt as _;
 
 use super::input::Query;
+use super::once::PageKey;
 use super::visitor::Visitor;
 
 /// Shortest time between two versions of a page.
@@ -64,7 +65,7 @@ pub(super) async fn follow(
         cookies: headers.get_all(header::COOKIE).iter().cloned().collect(),
         page: asked.page,
         shown: None,
-        refresh: Refresh { opened: Instant::now() },
+        refresh: Refresh { opened: Instant::now(), key: PageKey::new() },
         pause: PAUSE_MIN,
         is_over: false,
         _place: place,
@@ -78,6 +79,7 @@ pub(super) async fn follow(
 pub(super) struct Refresh {
     /// The page has shown at least what was known then.
     pub opened: Instant,
+    pub key: PageKey,
 }
 
 /// How long to wait before repeating something that took this long.

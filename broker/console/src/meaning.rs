@@ -30,51 +30,16 @@ fn access(rule: &Rule, allows: bool) -> String {
     };
     let what = or(&[&rule.segments[..], &rule.segment_groups].concat(), &all);
     let clause = |word: &str, given: Option<&Conditions>| {
-        given.map(conditions).filter(|text| !text.is_empty()).map(|text| format!("{word} {text}")).unwrap_or_default()
+        given
+            .map(Conditions::in_words)
+            .filter(|text| !text.is_empty())
+            .map(|text| format!("{word} {text}"))
+            .unwrap_or_default()
     };
     let forwarding = if rule.forwarding { " with forwarding" } else { "" };
     let place =
         if rule.has_accounts() { format!(" as {}{forwarding}", or(&rule.accounts, "")) } else { place.to_owned() };
     format!("{who} use {what}{place}{}{}", clause(" if", rule.when.as_ref()), clause(", unless", rule.unless.as_ref()))
-}
-
-fn conditions(all: &Conditions) -> String {
-    let Conditions {
-        posture,
-        login_within,
-        hours,
-        network,
-        program,
-        attributes,
-        country,
-        platform,
-        client_type,
-        approved_within,
-        login_method,
-        login_level,
-        forwarded,
-    } = all;
-    let hours = hours.as_ref().map(|hours| {
-        let days = if hours.days.is_empty() { String::new() } else { format!(" on {}", hours.days.join(", ")) };
-        format!("{} and {} in {}{days}", hours.from, hours.to, hours.zone)
-    });
-    let parts = [
-        ("their device passes", posture.join(" and ")),
-        ("they signed in within the last", login_within.clone()),
-        ("they signed in with", login_method.join(" or ")),
-        ("they signed in at assurance level", login_level.join(" or ")),
-        ("an owner approved access within the last", approved_within.clone()),
-        ("they connect from", network.join(" or ")),
-        ("they are in", country.join(" or ")),
-        ("their program is", program.join(" or ")),
-        ("their device runs", platform.join(" or ")),
-        ("they connect as a", client_type.join(" or ")),
-        ("the connection is", if *forwarded { "forwarded" } else { "" }.to_owned()),
-        ("it is between", hours.unwrap_or_default()),
-    ];
-    let parts = parts.iter().filter(|(_, value)| !value.is_empty()).map(|(words, value)| format!("{words} {value}"));
-    let attributes = attributes.iter().map(|(name, accepted)| format!("their {name} is {}", accepted.any.join(" or ")));
-    parts.chain(attributes).collect::<Vec<_>>().join(", and ")
 }
 
 fn talk(rule: &Rule, allows: bool) -> String {

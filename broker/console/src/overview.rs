@@ -15,6 +15,7 @@ use selvedge_api::audit::FoundList;
 use selvedge_api::config::RevisionList;
 use selvedge_api::end_dates::EndDateList;
 use selvedge_api::enrolment::KeyList;
+use selvedge_api::health::Subject;
 use selvedge_api::health::{About, FindingKind, Health};
 use selvedge_api::receivers::ReceiverList;
 use selvedge_api::requests::{RequestList, RequestView};
@@ -208,7 +209,7 @@ async fn common(visitor: &Visitor, [denied, failed, done]: &mut Searches) -> Res
         sessions: count(sessions.rows().count(), "session"),
         people: count(people.len(), "user"),
         directories: pushing(visitor, &directories, done, may_search, now_ms).await,
-        receivers: delivery(&receivers),
+        receivers: delivery(&receivers, &health),
         map: Map::new(visitor, &sessions).await,
         missing: [
             health.missing,
@@ -345,14 +346,21 @@ async fn pushing(
 const WAITING_MAX: u64 = 1_000;
 
 /// Whether log receivers keep up, in one line.
-fn delivery(receivers: &Answers<ReceiverList>) -> String {
-    let mut waiting = BTreeMap::<String, u64>::new();
-    for (_, receiver) in receivers.rows() {
-        *waiting.entry(receiver.name.clone()).or_default() += receiver.waiting;
+fn delivery(receivers: &Answers<ReceiverList>, health: &Answers<Health>) -> String {
+    let mut waiting = BTreeMap::<String, (u64, bool)>::new();
+    for (broker, receiver) in receivers.rows() {
+        let subject = Subject::Remote { name: &receiver.name, broker };
+        let has_finding = [FindingKind::ReceiverBehind, FindingKind::ReceiverRejects]
+            .into_iter()
+            .any(|kind| health.rows().any(|(_, finding)| finding.is(kind) && finding.subject == subject.text(kind)));
+        let (records, is_failing) = waiting.entry(receiver.name.clone()).or_default();
+        *records += receiver.waiting;
+        *is_failing |= has_finding || receiver.error.is_some();
     }
-    let one = |(name, waiting): (&String, &u64)| match waiting {
-        0..WAITING_MAX => format!("{name} is up to date"),
-        waiting => format!("{name} is {} behind", count(*waiting as usize, "record")),
+    let one = |(name, status): (&String, &(u64, bool))| match *status {
+        (_, true) => format!("{name} has delivery problems"),
+        (0..WAITING_MAX, false) => format!("{name} is up to date"),
+        (waiting, false) => format!("{name} is {} behind", count(waiting as usize, "record")),
     };
     waiting.iter().map(one).collect::<Vec<_>>().join(", ")
 }

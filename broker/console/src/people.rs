@@ -12,8 +12,8 @@ use selvedge_api::explain::{ReachableView, WhatCan};
 use selvedge_api::machines::{DeviceList, DeviceView, WorkloadList, WorkloadView};
 use selvedge_api::people::{UserList, UserView};
 use selvedge_broker_web::Context;
-use selvedge_domain::policy::Principal;
 use selvedge_domain::policy::access_map::Focus;
+use selvedge_domain::policy::{Circumstance, Principal};
 use selvedge_domain::rows::User;
 use selvedge_domain::words::{self, span};
 use selvedge_domain::{Id, Permission};
@@ -132,7 +132,10 @@ pub(super) async fn user(
                 "disable",
                 format!("user/{id}"),
                 "Disable",
-                "Terminates all sessions and blocks access. Once re-enabled, the user must sign in again.",
+                match id.parse().is_ok_and(|id| context.cluster.state().are_last_owners(&[id])) {
+                    true => super::bulk::NO_OWNER_LEFT,
+                    false => "Terminates all sessions and blocks access. Once re-enabled, the user must sign in again.",
+                },
             ),
         });
     }
@@ -364,7 +367,13 @@ fn reachable(answer: &WhatCan) -> Vec<Reachable> {
     let view = |application: &ReachableView| Reachable {
         link: link("/console/applications", &[("name", &application.segment)]),
         segment: application.segment.clone(),
-        ports: format!("{}, port {}", words::some_of(&application.hosts), application.ports.join(", ")),
+        ports: format!(
+            "{}, port {}{}{}",
+            words::some_of(&application.hosts),
+            application.ports.join(", "),
+            if application.depends_on.is_empty() { "" } else { "; depends on " },
+            Circumstance::in_words(&application.depends_on)
+        ),
     };
     answer.applications.iter().map(view).collect()
 }

@@ -111,7 +111,7 @@ fn row(request: &RequestView, now_ms: u64) -> Row {
         asked: When::new(request.asked_ms, now_ms),
         hours: (request.life_ms / HOUR_MS).max(1),
         answer,
-        can_end: request.in_force && request.can_answer,
+        can_end: request.can_revoke,
     }
 }
 

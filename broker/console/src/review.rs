@@ -526,12 +526,22 @@ impl Review {
             _ => String::new(),
         };
         let (gain, loss) = (verb(Direction::Gain), verb(Direction::Loss));
+        // Programs, machines and other accounts can gain too, but cannot be counted.
+        let uncounted = changes.iter().find(|change| change.direction == Direction::Gain && change.count.total() == 0);
+        let is_move = |change: &AccessChange| {
+            let is_reverse = |other: &AccessChange| {
+                other.direction != change.direction
+                    && (&other.name, &other.principals) == (&change.name, &change.principals)
+            };
+            change.cause.destination.is_some() && changes.iter().any(is_reverse)
+        };
+        let only_moves = !self.moves.is_empty() && self.verdicts.is_empty() && changes.iter().all(is_move);
         let finding = match (gaining.total(), losing.total()) {
-            _ if self.misses_names => "This change refers to names that do not exist".to_owned(),
-            _ if !self.moves.is_empty() && self.verdicts.is_empty() && gaining == losing => {
-                "Users would need a new address".to_owned()
-            }
-            (0, 0) if *complete && changes.is_empty() => "Nobody gains or loses access".to_owned(),
+            (0, _) if let Some(gain) = uncounted => plain(&gain.headline()),
+            (0, _) if !complete => "This change is too large to compare: anybody may gain access".to_owned(),
+            (0, _) if self.misses_names => "This change refers to names that do not exist".to_owned(),
+            _ if only_moves => "Users would need a new address".to_owned(),
+            (0, 0) if changes.is_empty() => "Nobody gains or loses access".to_owned(),
             (0, 0) => "Review this change".to_owned(),
             (_, 0) => format!("{gaining} {gain} gain access{to}"),
             (0, _) => format!("{losing} {loss} lose access{to}"),

@@ -6,11 +6,15 @@ use axum::response::Response;
 use selvedge_api::machines::ConnectorList;
 use selvedge_api::people::UserList;
 use selvedge_broker_web::ask::Refused;
+use selvedge_domain::policy::access_map::{self, Focus};
+use selvedge_domain::rows::Segment;
 use selvedge_domain::spec::{Kind, Object};
+use selvedge_domain::state::IndexKey;
 
 use super::frame::{Frame, count, link, show};
 use super::objects::of_kind;
 use super::visitor::{RefusalPage as _, Visitor};
+use crate::applications;
 
 #[derive(Template)]
 #[template(path = "console/start.html")]
@@ -80,11 +84,38 @@ pub(super) async fn page(visitor: Visitor) -> Result<Response, Response> {
         },
     ];
     let title = match steps.iter().filter(|step| !step.is_done).count() {
-        0 => "Your first application is ready".to_owned(),
+        0 => readiness(&visitor, &connectors).await.map_err(Refused::page)?,
         left => format!("{} left to set up your first application", count(left, "step")),
     };
     let frame = Frame::new(&visitor, "/console", title, "selvedge app create HOST:PORT --allow GROUP").live();
     Ok(show(StatusCode::OK, &Page { frame, steps, download: format!("{}/download", ask.context.public_url) }))
+}
+
+/// Says that an application is ready only if one has no known problem, and somebody may use it.
+async fn readiness(visitor: &Visitor, connectors: &ConnectorList) -> Result<String, Refused> {
+    let segments = applications::segments_in(visitor.ask.own("/api/v1/objects?kind=Segment").await?);
+    let findings = applications::findings(visitor).await;
+    let state = visitor.ask.context.cluster.state();
+    let indexes = visitor.ask.context.decider.indexes(&state);
+    let mut first_problem = None;
+    for segment in &segments {
+        let (status, is_down) = applications::status_of(&indexes.segments, segment, connectors, &findings);
+        let is_granted = || {
+            let paths = state.find::<Segment>(IndexKey::name(&segment.name)).map(|row| row.id()).into_iter();
+            let mut paths = paths
+                .flat_map(|id| access_map::paths(&state, &indexes.segments, &indexes.policies, Focus::Application(id)));
+            paths.any(|path| !path.is_deny)
+        };
+        let problem = if is_down || segment.disabled() {
+            status
+        } else if is_granted() {
+            return Ok("Your first application is ready".to_owned());
+        } else {
+            "no policy allows access".to_owned()
+        };
+        first_problem.get_or_insert(format!("{} is not ready: {problem}", segment.name));
+    }
+    Ok(first_problem.unwrap_or_else(|| "No applications".to_owned()))
 }
 
 fn permits(object: &Object) -> bool {

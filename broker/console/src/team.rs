@@ -5,6 +5,7 @@ use axum::response::{IntoResponse as _, Redirect, Response};
 use selvedge_api::config::ObjectList;
 use selvedge_api::explain::{PrincipalView, WhoCan};
 use selvedge_broker_web::ask::Refused;
+use selvedge_domain::policy::Circumstance;
 use selvedge_domain::rows;
 use selvedge_domain::spec::{Delegation, Key, Kind, Object, Segment};
 use selvedge_domain::state::IndexKey;
@@ -162,15 +163,16 @@ async fn users(visitor: &Visitor, segment: &Segment) -> Result<Table, Refused> {
     };
     let row = |principal: PrincipalView| Row {
         link: Some(link("/console/why", &[("user", &principal.name), ("to", &segment.name)])),
-        cells: cells![principal.name, principal.directory.unwrap_or_default()],
+        cells: cells![
+            principal.name,
+            principal.directory.unwrap_or_default(),
+            sentence(&Circumstance::in_words(&principal.depends_on))
+        ],
         ..Row::default()
     };
     Ok(Table {
-        about: format!(
-            "{} can reach {host}:{port}, not counting rules for specific source networks or programs.",
-            count(found.count, "user")
-        ),
-        columns: &["User or workload", "Directory"],
+        about: format!("{} can reach {host}:{port}.", count(found.count, "user")),
+        columns: &["User or workload", "Directory", "Depends on"],
         rows: found.principals.into_iter().map(row).collect(),
         ..table
     })

@@ -146,7 +146,7 @@ fn has_role(state: &Applied, actor: &Actor) -> bool {
 }
 
 /// Returns true if a form was sent from one of these pages.
-fn is_own(headers: &HeaderMap) -> bool {
+pub(super) fn is_own(headers: &HeaderMap) -> bool {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     match text("sec-fetch-site") {
         Some(site) => site == "same-origin",

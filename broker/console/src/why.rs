@@ -12,7 +12,7 @@ use selvedge_api::explain::{AccessStep, Explained, StepKind};
 use selvedge_api::record::Record;
 use selvedge_broker_web::Context;
 use selvedge_broker_web::ask::Refused;
-use selvedge_domain::policy::{Explanation, Reason, SegmentTrace};
+use selvedge_domain::policy::{Circumstance, Explanation, Reason, SegmentTrace};
 use selvedge_domain::rows::WebApplication;
 use selvedge_domain::segment::Fate;
 use selvedge_domain::spec::{Key, Kind};
@@ -42,6 +42,9 @@ pub(super) struct Asked {
     /// An earlier day or time.
     #[serde(default)]
     at: String,
+    /// The time zone of that day.
+    #[serde(default)]
+    zone: String,
 }
 
 #[derive(Template)]
@@ -126,15 +129,16 @@ pub(super) async fn page(
     let who = why.principal.split_once(' ').map_or(why.principal.as_str(), |(_, name)| name);
     let steps = answer.steps;
     let at = asked.at.trim();
-    frame.title = if at.is_empty() {
-        format!("{who} {} {}:{}", conclusion(&steps), why.host, why.port)
-    } else {
-        format!(
-            "As of {at}, {who} was {} {}:{}",
-            if why.allowed { "allowed to reach" } else { "denied" },
-            why.host,
-            why.port
-        )
+    let place = format!("{}:{}", why.host, why.port);
+    let is_blocked = steps.iter().any(|step| step.has_failed() && !step.is(StepKind::SignIn));
+    let depends_on = (!answer.depends_on.is_empty() && !is_blocked).then(|| Circumstance::in_words(&answer.depends_on));
+    frame.title = match (at, depends_on) {
+        ("", Some(open)) => format!("Whether {who} can reach {place} depends on {open}"),
+        ("", None) => format!("{who} {} {place}", conclusion(&steps)),
+        (_, Some(open)) => format!("As of {at}, whether {who} could reach {place} depended on {open}"),
+        (_, None) => {
+            format!("As of {at}, {who} was {} {place}", if why.allowed { "allowed to reach" } else { "denied" })
+        }
     };
     let recorded = match answer.recorded.as_ref().and_then(AuditLine::typed) {
         Some(Record::SessionDenied(record)) => format!("Denied at the time: {}.", record.reason.replace('_', " ")),
@@ -185,7 +189,8 @@ struct Question {
 impl Question {
     /// Returns `None` for an incomplete form, and a message for an invalid target.
     async fn of(visitor: &Visitor, asked: &Asked) -> Result<Option<Self>, String> {
-        let (user, id, at) = (asked.user.trim(), asked.id.trim(), asked.at.trim());
+        let at = crate::days::end_of(asked.at.trim(), &asked.zone, visitor.ask.context.cluster.now_ms());
+        let (user, id, at) = (asked.user.trim(), asked.id.trim(), at.as_str());
         let when = if at.is_empty() { String::new() } else { format!(" --at {}", quoted(at)) };
         if !id.is_empty() {
             let (path, command) = (
@@ -197,16 +202,20 @@ impl Question {
         if user.is_empty() || asked.to.trim().is_empty() {
             return Ok(None);
         }
-        let ((host, port, transport), exit) = endpoint(visitor, asked.to.trim(), at).await?;
+        let to = asked.to.trim();
+        let account = selvedge_domain::words::account_in(to);
+        let place = account.and_then(|account| to.strip_prefix(account)?.strip_prefix('@')).unwrap_or(to);
+        let ((host, port, transport), exit) = endpoint(visitor, place, at).await?;
         let mut parameters = vec![("host", host.as_str()), ("port", &port), ("transport", transport), ("at", at)];
         parameters.extend((!exit.is_empty()).then_some(("exit", exit.as_str())));
+        parameters.extend(account.map(|account| ("account", account)));
         let path = |kind| link("/api/v1/explain", &[&[(kind, user)], &parameters[..]].concat());
         let udp = if transport == "udp" { " --transport udp" } else { "" };
         let exit = if exit.is_empty() { String::new() } else { format!(" --exit {}", quoted(&exit)) };
         let command = format!(
             "selvedge explain --user {} --host {} --port {}{udp}{exit}{when}",
             quoted(user),
-            quoted(&host),
+            quoted(&account.map_or_else(|| host.clone(), |account| format!("{account}@{host}"))),
             quoted(&port)
         );
         Ok(Some(Self { path: path("user"), for_workload: Some(path("workload")), command }))

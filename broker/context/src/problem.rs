@@ -145,7 +145,7 @@ impl From<ProposeError> for Problem {
                     StatusCode::GATEWAY_TIMEOUT,
                     "outcome_unknown",
                     "the change may have been applied, or may still be",
-                    "retry with the same Idempotency-Key to find out whether the change was applied",
+                    "the change was not confirmed in time: check whether it was applied before you repeat it",
                 )
             },
             ProposeError::Busy { retry_after_ms } => Self {

@@ -12,7 +12,7 @@ use selvedge_broker_core::decision::Indexes;
 use selvedge_domain::history::{TRANSITIONS_MAX, Transition, transitions};
 use selvedge_domain::policy::effects::{Certainty, Direction, Effect, IndexedState, Target, compare};
 use selvedge_domain::policy::{Principal, period};
-use selvedge_domain::rows::{Delegation, Policy, Segment};
+use selvedge_domain::rows::{Delegation, Directory, JoinRule, Policy, Segment, Workload};
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Asker, Body, State};
 use selvedge_proto::jobs;
@@ -27,7 +27,7 @@ const REST_MAX: Duration = Duration::from_secs(60);
 const COMPARISON_LIMIT: Duration = Duration::from_secs(20);
 const HISTORY_WAIT: Duration = Duration::from_secs(60);
 /// Records about one transition. Beyond it, they are marked as incomplete.
-const RECORDS_MAX: usize = 1_000;
+const RECORDS_MAX: usize = 10_000;
 /// Records of the history without an effect, after which the log notes the progress anyway.
 const UNMARKED_MAX: u64 = 1_000;
 /// Records of the history that may wait for the end of an overload. A crowded round merges changes, which would hide a
@@ -71,8 +71,7 @@ pub async fn record_access_changes(context: Arc<JobsContext>) {
                 continue;
             }
             waiting_since = None;
-            let all = Vec::from_iter(records.iter().cloned().map(Record::AccessChange));
-            if let Err(error) = context.audit.append_all(&all).await {
+            if let Err(error) = append(&context, &records).await {
                 tracing::debug!(%error, "cannot record gains and losses of access; retrying");
                 continue;
             }
@@ -85,6 +84,18 @@ pub async fn record_access_changes(context: Arc<JobsContext>) {
             needs_mark = context.cluster.propose(Asker::BROKER, Body::MarkAudited(number), None).await.is_err();
         }
     }
+}
+
+/// Copies only a few records at a time: each may name a hundred users.
+async fn append(context: &JobsContext, records: &[AccessChangeRecord]) -> Result<(), impl std::fmt::Display> {
+    let mut written = Ok(());
+    for some in records.chunks(256) {
+        written = context.audit.append_all(&Vec::from_iter(some.iter().cloned().map(Record::AccessChange))).await;
+        if written.is_err() {
+            break;
+        }
+    }
+    written
 }
 
 /// The records about the history after its record `from`, oldest first, and whether this broker has all of it. Blocks.
@@ -140,17 +151,18 @@ fn gap(state: &State, changed_ms: u64) -> AccessChangeRecord {
 fn record(change: &Transition<'_>, effect: Effect, who: &BTreeSet<Principal>, incomplete: bool) -> AccessChangeRecord {
     let Effect { direction, target, certainty, cause, .. } = effect;
     let state = if direction == Direction::Gain { change.after } else { change.before };
-    let application = |name: &str| state.find::<Segment>(IndexKey::name(name)).and_then(|it| it.id);
     let account = if let Target::Account(_, account) = &target { account.to_string() } else { String::new() };
-    let (target_kind, target_id, target) = match target {
-        Target::Role(name) => ("role", None, name),
-        Target::Delegation(name) => {
-            ("delegation", state.find::<Delegation>(IndexKey::name(&name)).and_then(|it| it.id), name)
+    let name = IndexKey::name(target.name());
+    let target_id = match target {
+        Target::Role(_) => None,
+        Target::Delegation(_) => state.find::<Delegation>(name).and_then(|row| row.id),
+        Target::Application(_) | Target::Egress(_) | Target::Account(..) => {
+            state.find::<Segment>(name).and_then(|row| row.id)
         }
-        Target::Application(name) => ("application", application(&name), name),
-        Target::Egress(name) => ("egress", application(&name), name),
-        Target::Account(name, _) => ("account", application(&name), name),
-        Target::Talk(name) => ("talk", state.find::<Policy>(IndexKey::name(&name)).and_then(|it| it.id), name),
+        Target::Talk(_) => state.find::<Policy>(name).and_then(|row| row.id),
+        Target::JoinRule(_) => state.find::<JoinRule>(name).and_then(|row| row.id),
+        Target::Workload(_) => state.find::<Workload>(name).and_then(|row| row.id),
+        Target::Directory(_) => state.find::<Directory>(name).and_then(|row| row.id),
     };
     let named = |it: &Principal| NamedPrincipal { id: it.to_string(), name: period::name_of(state, *it).0 };
     let (actor, actor_name) = if change.is_mixed {
@@ -160,9 +172,9 @@ fn record(change: &Transition<'_>, effect: Effect, who: &BTreeSet<Principal>, in
     };
     AccessChangeRecord {
         direction,
-        target_kind: target_kind.to_owned(),
+        target_kind: target.kind().to_owned(),
         account,
-        target,
+        target: target.name().to_owned(),
         target_id,
         certainty,
         count: who.len() as u64,

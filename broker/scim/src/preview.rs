@@ -86,8 +86,8 @@ fn label(effect: &Effect) -> String {
     let name = match &effect.target {
         Target::Role(role) => format!("administrator role {role}"),
         Target::Delegation(_) => "administrator role lead".to_owned(),
-        Target::Application(name) | Target::Egress(name) | Target::Talk(name) => name.clone(),
         Target::Account(name, account) => format!("the account {account} on {name}"),
+        other => other.name().to_owned(),
     };
     if effect.certainty == Certainty::Always && effect.from_ms.is_none() {
         name

@@ -476,8 +476,18 @@ async fn act(command: Command, context: Option<&str>) -> anyhow::Result<ExitCode
             Ok(if steps.have_passed() { ExitCode::SUCCESS } else { ExitCode::from(crate::terminal::NO) })
         }
         Command::Doctor { seat } => {
-            let (dir, mut found) = (enrolled_state_dir(seat.state, &seat.profile.name)?, Default::default());
-            selvedge_link::doctor::examine(&dir, &seat.via.into_iter().collect(), &mut found).await;
+            let (dir, mut found) = (enrolled_state_dir(seat.state.clone(), &seat.profile.name)?, Default::default());
+            selvedge_link::doctor::examine(&dir, &seat.via.iter().cloned().collect(), &mut found).await;
+            if found.findings.iter().all(|finding| finding.next.is_none())
+                && current_status(seat).await.is_ok_and(|status| status.is_some_and(|status| status.awaits_approval))
+            {
+                found.error(
+                    "SE0429",
+                    "approval",
+                    selvedge_types::notices::AWAITS_APPROVAL,
+                    "ask an administrator to approve it",
+                );
+            }
             crate::terminal::doctor::print(&found, false)
         }
         Command::Bypass { target, profile } => {
@@ -640,7 +650,7 @@ async fn login(args: Login, context: Option<&str>) -> anyhow::Result<ExitCode> {
         let until = output::moment(login.expires_ms);
         output::line(output::clean(&format!("signed in as {} until {until}{new}", login.user_name)))?;
         if login.awaits_approval {
-            output::line("this device is waiting for an administrator's approval, and has no access until then")?;
+            output::line(selvedge_types::notices::AWAITS_APPROVAL)?;
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::evaluate::Subject;
 use super::index::Loaded;
+use super::subject::Subject;
 use super::{Context, PolicyIndex, Principal, Request, Verdict, decide};
 use crate::rows::Segment;
 use crate::segment::SegmentIndex;

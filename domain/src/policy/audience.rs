@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use super::entity::EntityKind;
 use super::index::{Loaded, Scope};
 use super::reach::members;
 use super::{PolicyIndex, Principal};
@@ -104,12 +105,12 @@ impl Edits {
         for scope in scopes {
             let principals = &mut audience.principals;
             match scope {
-                Scope::Entity(id, "Group") => {
+                Scope::Entity(id, EntityKind::Group) => {
                     principals.extend(state.former_members(id).into_iter().map(Principal::User));
                     principals.extend(members(state, id).take(PRINCIPALS_MAX + 1).map(Principal::User));
                 }
-                Scope::Entity(id, "User") => _ = principals.insert(Principal::User(id)),
-                Scope::Entity(id, "Workload") => _ = principals.insert(Principal::Workload(id)),
+                Scope::Entity(id, EntityKind::User) => _ = principals.insert(Principal::User(id)),
+                Scope::Entity(id, EntityKind::Workload) => _ = principals.insert(Principal::Workload(id)),
                 _ => return None,
             }
             if principals.len() > PRINCIPALS_MAX {
@@ -130,8 +131,8 @@ impl Edits {
         let has_bearing = |loaded: Loaded| {
             let is_related = |it: &Segment| if loaded.forbids() { may_cover(it) } else { overlaps(it) };
             loaded.resources().iter().any(|scope| match scope {
-                Scope::Entity(id, "Segment") => state.by_id(*id).is_some_and(|it| is_related(&it)),
-                Scope::Entity(id, "SegmentGroup") => {
+                Scope::Entity(id, EntityKind::Segment) => state.by_id(*id).is_some_and(|it| is_related(&it)),
+                Scope::Entity(id, EntityKind::SegmentGroup) => {
                     state.rows::<Segment>().any(|it| it.groups.contains(id) && is_related(&it))
                 }
                 _ => true,
@@ -162,7 +163,7 @@ fn is_located(state: &State, segment: &Segment) -> bool {
 }
 
 fn is_list(state: &State, scope: &Scope) -> bool {
-    matches!(scope, Scope::Entity(id, "Group") if state.group_without_users(*id).is_none_or(|row| !row.is_pushed()))
+    matches!(scope, Scope::Entity(id, EntityKind::Group) if state.group_without_users(*id).is_none_or(|row| !row.is_pushed()))
 }
 
 /// The resources through which a permit can reach a segment's hosts. `None` if it has wildcards, networks or known addresses, or is delegated,
@@ -177,6 +178,8 @@ fn resources_around(state: &State, segment: &Segment, index: &SegmentIndex) -> O
         let Ok(Pattern::Exact(name)) = Pattern::parse(host) else { return None };
         ids.extend(index.having(&Host::Name(name)));
     }
-    let entities = ids.into_iter().flat_map(|id| [Scope::Entity(id, "Segment"), Scope::Entity(id, "SegmentGroup")]);
-    Some(entities.chain([Scope::Any, Scope::Kind("Endpoint")]).collect())
+    let entities = ids
+        .into_iter()
+        .flat_map(|id| [Scope::Entity(id, EntityKind::Segment), Scope::Entity(id, EntityKind::SegmentGroup)]);
+    Some(entities.chain([Scope::Any, Scope::Kind(EntityKind::Endpoint)]).collect())
 }

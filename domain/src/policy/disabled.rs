@@ -3,7 +3,7 @@
 //! **Invariant:** disabling a group allows nothing that was denied.
 
 use super::claims::GROUPS;
-use super::evaluate::Subject;
+use super::subject::Subject;
 use crate::State;
 use crate::state::Table;
 

@@ -1,26 +1,24 @@
+//! Decides a request: finds the policies that can apply, and has Cedar evaluate them.
+
 use std::cell::OnceCell;
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashSet};
 use std::sync::{Arc, LazyLock};
 
-use cedar_policy::{
-    Authorizer, Effect, Entities, Entity, EntityId, EntityTypeName, EntityUid, PolicySet, RestrictedExpression,
-};
-use serde::de::Error as _;
-use serde::{Deserialize, Deserializer, Serialize};
-use utoipa::ToSchema;
+use cedar_policy::{Authorizer, Effect, Entities, Entity, EntityId, EntityUid, PolicySet, RestrictedExpression};
 
 use super::accounts::{self, Account};
 use super::cautious::{WIDER, folded};
 use super::context::{Approval, Reads, texts};
-use super::index::{Body, KINDS, Loaded, Scope};
+use super::entity::EntityKind;
+use super::index::{Body, Loaded, Scope};
+use super::subject::Subject;
 use super::template::Tags;
-use super::{ClosedServer, Context, PolicyIndex, PolicyRef, Principal, Request, claims, clock};
+use super::{ClosedServer, Context, PolicyIndex, PolicyRef, Reason, Request, claims, clock};
 use crate::end_date::has_passed;
 use crate::id::Id;
 use crate::name::Host;
-use crate::rows;
 use crate::segment::{Endpoint, Fate, Matched, SegmentIndex};
-use crate::state::{IndexKey, State, Table};
+use crate::state::State;
 
 /// Longest validity of a verdict that depends on the current time or the age of a login, in milliseconds.
 pub const TIMED_VERDICT_MS_MAX: u64 = 60_000;
@@ -61,106 +59,6 @@ pub struct Permit {
     pub policy: Id,
     /// It is evaluated, but not enforced.
     pub is_simulated: bool,
-}
-
-/// Why a request is allowed or denied: a closed set.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(tag = "code", rename_all = "snake_case")]
-pub enum Reason {
-    /// An allow rule applies and no deny rule does.
-    Allowed,
-    /// No application matches the host.
-    NoSegment,
-    /// An application matches the host, but none includes the port.
-    WrongPort,
-    /// The application is disabled. Explanations report this as `no_permit`.
-    ApplicationDisabled,
-    /// Phone access does not include the user, phone or application. Explanations report this as `no_permit`.
-    NotForPhones,
-    /// The server trusts identity headers, so only portals may reach it. Explanations report this as `no_permit`.
-    PortalOnly,
-    /// No allow rule applies.
-    NoPermit,
-    /// A deny rule applies.
-    Forbidden {
-        /// The policy that denies access.
-        policy: PolicyRef,
-    },
-    /// A relevant policy could not be evaluated.
-    PolicyError {
-        /// The policy.
-        policy: PolicyRef,
-        /// What failed.
-        message: String,
-    },
-    /// The principal does not exist, or was deleted.
-    PrincipalUnknown,
-    /// The user was disabled by their directory or an administrator, or has expired.
-    PrincipalInactive,
-    /// The workload or device is revoked.
-    PrincipalRevoked,
-    /// The device that the principal uses is revoked, disabled or unknown.
-    DeviceRevoked,
-    /// The device is waiting for approval. Explanations report this as `device_revoked`.
-    DeviceUnapproved,
-    /// The principal or its device is quarantined after a restore.
-    Restored,
-    /// The current policies are still being loaded.
-    Stale,
-    /// The request could not be evaluated.
-    Unanswerable {
-        /// What failed.
-        message: String,
-    },
-}
-
-impl Reason {
-    /// The code alone, for records and metrics.
-    pub fn code(&self) -> &'static str {
-        match self {
-            Self::Allowed => "allowed",
-            Self::NoSegment => "no_segment",
-            Self::WrongPort => "wrong_port",
-            Self::ApplicationDisabled => "application_disabled",
-            Self::NotForPhones => "not_for_phones",
-            Self::PortalOnly => "portal_only",
-            Self::NoPermit => "no_permit",
-            Self::Forbidden { .. } => "forbidden",
-            Self::PolicyError { .. } => "policy_error",
-            Self::PrincipalUnknown => "principal_unknown",
-            Self::PrincipalInactive => "principal_inactive",
-            Self::PrincipalRevoked => "principal_revoked",
-            Self::DeviceRevoked => "device_revoked",
-            Self::DeviceUnapproved => "device_unapproved",
-            Self::Restored => "restored",
-            Self::Stale => "stale",
-            Self::Unanswerable { .. } => "unanswerable",
-        }
-    }
-}
-
-impl std::fmt::Display for Reason {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Allowed => f.write_str("a policy allows it"),
-            Self::NoSegment => f.write_str("no application matches this host"),
-            Self::WrongPort => f.write_str("no application for this host includes this port"),
-            Self::ApplicationDisabled => f.write_str("the application is disabled"),
-            Self::NotForPhones => f.write_str("phone access does not include this user, phone or application"),
-            Self::PortalOnly => f.write_str("the server trusts identity headers, so only portals may reach it"),
-            Self::NoPermit => f.write_str("no policy allows it"),
-            Self::Forbidden { policy } => write!(f, "policy `{}` denies it", policy.name),
-            Self::PolicyError { policy, message } => write!(f, "policy `{}` failed: {message}", policy.name),
-            Self::PrincipalUnknown => f.write_str("the user or workload does not exist"),
-            Self::PrincipalInactive => f.write_str("the user is not active"),
-            Self::PrincipalRevoked => f.write_str("the workload or device is revoked"),
-            Self::DeviceRevoked => f.write_str("the device is revoked, disabled or unknown"),
-            Self::DeviceUnapproved => f.write_str("the device is waiting for an administrator's approval"),
-            Self::Restored => f.write_str("quarantined after a restore, and not released yet"),
-            Self::Stale => f.write_str("the current policies are still being loaded"),
-            Self::Unanswerable { message } => write!(f, "the request could not be evaluated: {message}"),
-        }
-    }
 }
 
 /// Decides a request. Denies by default.
@@ -296,7 +194,7 @@ fn prepare<'a>(
         let is_hidden = segments.is_exit() && considered.iter().any(|it| it.fate == Fate::Hidden);
         return Err(if considered.is_empty() || is_hidden { Reason::NoSegment } else { Reason::WrongPort });
     }
-    if let Some(first) = verdict.matched.first().filter(|first| first.internet && subject.kind == "User") {
+    if let Some(first) = verdict.matched.first().filter(|first| first.internet && subject.kind == EntityKind::User) {
         // Without connectors it leaves from gateways only. And whoever owns a public name decides where that leads.
         let resolved =
             request.context.resolved.map(|it| Endpoint { host: Host::Address(it.to_canonical()), ..request.endpoint });
@@ -311,203 +209,13 @@ fn prepare<'a>(
     Asked::new(subject, request, tags, verdict)
 }
 
-/// Name of an entity type. An alias, because `serde` would borrow a plain `&str` from its input.
-type KindName = &'static str;
-
-/// The principal, as policies see it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Subject {
-    #[serde(deserialize_with = "kind")]
-    pub kind: KindName,
-    pub id: Id,
-    pub name: String,
-    pub groups: Vec<Id>,
-    /// The users or workloads whose restrictions it inherits.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub predecessors: Vec<Id>,
-    /// Groups whose restrictions it inherits. They count where a policy takes access away.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub former_groups: Vec<Id>,
-    /// IDs and names of the user's disabled groups. They are among `former_groups` instead of `groups`.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub disabled_groups: Vec<(Id, String)>,
-    /// Further values of the attribute `groups`, which count only where it takes access away.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub group_aliases: Vec<String>,
-    /// The attributes of a person, or the claims that a workload has joined with.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub tags: BTreeMap<String, Vec<String>>,
-    /// Name of a user's directory, in lower case.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub directory: String,
-    /// On a phone: the only segments and segment groups that it can reach, if they are limited.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub phone_applications: Option<Vec<Id>>,
-    /// The next end date of the user or one of their memberships.
-    #[serde(skip)]
-    pub until_ms: Option<u64>,
-}
-
-fn kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<&'static str, D::Error> {
-    let written = String::deserialize(deserializer)?;
-    let known = ["User", "Workload", "Device", "Anonymous"].into_iter().find(|kind| *kind == written);
-    known.ok_or_else(|| D::Error::custom(format!("unknown kind of principal `{written}`")))
-}
-
-impl Subject {
-    /// Finds the principal, with the reason if it is barred from access.
-    pub fn find(state: &State, principal: Principal) -> Option<(Self, Option<Reason>)> {
-        Self::find_at(state, principal, state.time_ms())
-    }
-
-    /// The same, with the end dates that have passed by this time.
-    pub fn find_at(state: &State, principal: Principal, now_ms: u64) -> Option<(Self, Option<Reason>)> {
-        let subject = |kind, id, name, groups| Self {
-            kind,
-            id,
-            name,
-            groups,
-            predecessors: Vec::new(),
-            former_groups: Vec::new(),
-            disabled_groups: Vec::new(),
-            group_aliases: Vec::new(),
-            tags: BTreeMap::new(),
-            directory: String::new(),
-            phone_applications: None,
-            until_ms: None,
-        };
-        let held = |id, vouched_epoch| state.is_held(id, vouched_epoch).then_some(Reason::Restored);
-        match principal {
-            Principal::User(id) => {
-                let user = state.by_id::<rows::User>(id)?.at(now_ms);
-                let until_ms = user.end_dates(state).min();
-                let directory = directory_name(state, &user);
-                let group_of = |number: &u32| state.find_id(Table::Group, &IndexKey::Number(*number));
-                let groups: Vec<Id> = user.groups.iter().filter_map(group_of).collect();
-                let barred =
-                    (!user.is_enabled()).then_some(Reason::PrincipalInactive).or_else(|| held(id, user.vouched_epoch));
-                let mut found = Self { directory, until_ms, ..subject("User", id, user.user_name, groups) };
-                found.inherit(state);
-                found.set_aside_disabled(state);
-                Some((found, barred))
-            }
-            Principal::Workload(id) => {
-                let workload: rows::Workload = state.by_id(id)?;
-                let barred = workload.revoked.then_some(Reason::PrincipalRevoked);
-                let barred = barred.or_else(|| held(id, workload.vouched_epoch));
-                let mut found = subject("Workload", id, workload.name, Vec::new());
-                found.inherit(state);
-                Some((found, barred))
-            }
-            Principal::Device(id) => {
-                let device: rows::Device = state.by_id(id)?;
-                let barred =
-                    (device.revoked || device.disabled || device.unapproved).then_some(Reason::PrincipalRevoked);
-                let barred = barred.or_else(|| held(id, device.vouched_epoch));
-                Some((subject("Device", id, device.name, Vec::new()), barred))
-            }
-            Principal::Anonymous(id) => {
-                let application: rows::WebApplication = state.by_id(id)?;
-                Some((subject("Anonymous", id, application.spec.name, Vec::new()), None))
-            }
-        }
-    }
-
-    /// Reads from the name register whose restrictions apply too.
-    pub fn inherit(&mut self, state: &State) {
-        let inherited = state.inherited(self.id, &self.groups);
-        (self.predecessors, self.former_groups) = (inherited.predecessors, inherited.groups);
-    }
-
-    fn inherits(&self) -> bool {
-        !self.predecessors.is_empty() || !self.former_groups.is_empty()
-    }
-
-    /// Adds the attributes that policies read, or all.
-    pub fn with_tags(mut self, state: &State, context: &Context, wanted: Option<&BTreeSet<String>>) -> Self {
-        if wanted.is_some_and(BTreeSet::is_empty) {
-            return self;
-        }
-        if self.kind == "Workload" {
-            self.tags.clone_from(&context.claims);
-        } else if let Some(user) = (self.kind == "User").then(|| state.by_id::<rows::User>(self.id)).flatten() {
-            let user = user.at(context.now_ms);
-            self.tags = claims::of(state, &user, context, wanted);
-            let left = state.former_groups_of(self.predecessors.iter().copied().chain([self.id]));
-            if !left.is_empty() && wanted.is_none_or(|names| names.iter().any(|name| claims::is_groups(name))) {
-                if !self.tags.keys().any(|name| claims::is_groups(name)) {
-                    self.tags.insert(claims::GROUPS.to_owned(), Vec::new());
-                }
-                self.group_aliases.extend(left.into_iter().flat_map(|group| state.attribute_values_of(group)));
-            }
-            if self.tags.keys().any(|name| claims::is_groups(name)) {
-                for group in state.groups_of(&user) {
-                    self.group_aliases.extend(group.aliases().map(str::to_owned));
-                }
-            }
-        }
-        self
-    }
-
-    /// Finds the principal, unless it is barred from access, or its device is.
-    pub fn standing(state: &State, principal: Principal, context: &Context) -> Result<Self, Reason> {
-        let (subject, barred) = Self::find_at(state, principal, context.now_ms).ok_or(Reason::PrincipalUnknown)?;
-        if let Some(reason) = barred {
-            return Err(reason);
-        }
-        let Some(id) = context.device else { return Ok(subject) };
-        match state.by_id::<rows::Device>(id).filter(|device| !device.revoked && !device.disabled) {
-            None => Err(Reason::DeviceRevoked),
-            Some(device) if device.unapproved => Err(Reason::DeviceUnapproved),
-            Some(device) if state.is_held(id, device.vouched_epoch) => Err(Reason::Restored),
-            Some(device) => subject.on_device(state, &device),
-        }
-    }
-
-    pub fn scopes(&self) -> Vec<Scope> {
-        let own = [Scope::Any, Scope::Kind(self.kind), Scope::Entity(self.id, self.kind)];
-        own.into_iter().chain(self.groups.iter().map(|&group| Scope::Entity(group, "Group"))).collect()
-    }
-
-    /// The policies that can apply to a request of this principal, ordered by ID.
-    pub fn candidates<'i>(&self, policies: &'i PolicyIndex, verdict: &Verdict) -> Vec<&'i Arc<Loaded>> {
-        let mut principals = self.scopes();
-        let mut found = policies.candidates(&principals, &resource_scopes(&verdict.matched));
-        if self.inherits() || !verdict.covering.is_empty() {
-            principals.extend(self.predecessors.iter().map(|&id| Scope::Entity(id, self.kind)));
-            principals.extend(self.former_groups.iter().map(|&group| Scope::Entity(group, "Group")));
-            let resources = resource_scopes(&[&verdict.matched[..], &verdict.covering].concat());
-            found.extend(policies.candidates(&principals, &resources).into_iter().filter(|loaded| loaded.forbids()));
-            found.sort_by_key(|loaded| loaded.row.id());
-            found.dedup_by_key(|loaded| loaded.row.id());
-        }
-        found.retain(|loaded| super::delegated::is_in_scope(loaded, &verdict.matched));
-        found
-    }
-
-    /// Gives attributes the names by which policies ask for them, where these differ in case only.
-    fn spell_tags_as(&mut self, wanted: &BTreeSet<String>) {
-        for name in wanted {
-            let other = self.tags.iter().find(|(own, _)| own.eq_ignore_ascii_case(name));
-            if let Some(values) = other.filter(|_| !self.tags.contains_key(name)).map(|(_, values)| values.clone()) {
-                self.tags.insert(name.clone(), values);
-            }
-        }
-    }
-}
-
-/// Empty for the user of a policy's test, who has no directory.
-pub(super) fn directory_name(state: &State, user: &rows::User) -> String {
-    user.directory.and_then(|id| state.directory_label(id)).map_or_else(String::new, |it| it.name.to_lowercase())
-}
-
 pub(super) fn resource_scopes(matched: &[Matched]) -> Vec<Scope> {
-    let mut scopes = vec![Scope::Any, Scope::Kind("Endpoint")];
-    scopes.extend(matched.iter().map(|segment| Scope::Entity(segment.segment, "Segment")));
+    let mut scopes = vec![Scope::Any, Scope::Kind(EntityKind::Endpoint)];
+    scopes.extend(matched.iter().map(|segment| Scope::Entity(segment.segment, EntityKind::Segment)));
     let mut groups: Vec<Id> = matched.iter().flat_map(|segment| segment.groups.iter().copied()).collect();
     groups.sort();
     groups.dedup();
-    scopes.extend(groups.into_iter().map(|group| Scope::Entity(group, "SegmentGroup")));
+    scopes.extend(groups.into_iter().map(|group| Scope::Entity(group, EntityKind::SegmentGroup)));
     scopes
 }
 
@@ -702,10 +410,10 @@ impl<'a> Asked<'a> {
     pub fn counts(&self, body: &Body) -> bool {
         match self.subject.kind {
             _ if body.effect == Effect::Forbid => true,
-            "Workload" if body.is_about_users && !self.context.claims.is_empty() => false,
-            "User" if self.is_egress => body.names_user_egress,
-            kind if self.is_egress => body.names_action && kind == "Workload",
-            kind => kind != "Anonymous" || body.names_anonymous,
+            EntityKind::Workload if body.is_about_users && !self.context.claims.is_empty() => false,
+            EntityKind::User if self.is_egress => body.names_user_egress,
+            kind if self.is_egress => body.names_action && kind == EntityKind::Workload,
+            kind => kind != EntityKind::Anonymous || body.names_anonymous,
         }
     }
 
@@ -754,9 +462,9 @@ impl<'a> Asked<'a> {
         };
         let subject = &self.subject;
         let groups: HashSet<EntityUid> =
-            subject.groups.iter().filter(is_named).map(|&group| uid("Group", group)).collect();
+            subject.groups.iter().filter(is_named).map(|&group| uid(EntityKind::Group, group)).collect();
         let name = ("name".to_owned(), RestrictedExpression::new_string(subject.name.clone()));
-        let directory = (subject.kind == "User")
+        let directory = (subject.kind == EntityKind::User)
             .then(|| ("directory".to_owned(), RestrictedExpression::new_string(subject.directory.clone())));
         let tags = subject
             .tags
@@ -766,32 +474,35 @@ impl<'a> Asked<'a> {
             Entity::new_with_tags(uid(subject.kind, subject.id), directory.into_iter().chain([name]), groups, tags)
                 .map_err(|error| failed(error.to_string()))?,
         ];
-        let segments = matched.iter().map(|segment| uid("Segment", segment.segment)).collect();
+        let segments = matched.iter().map(|segment| uid(EntityKind::Segment, segment.segment)).collect();
         if any(&|loaded| loaded.body().is_ok_and(|body| body.reads == Reads::All)) {
             entities.push(self.clocks.clone());
         }
         entities.push(Entity::new_no_attrs(endpoint_uid(self.endpoint), segments));
         entities.extend(matched.iter().map(|segment| {
-            let groups = segment.groups.iter().map(|&group| uid("SegmentGroup", group)).collect();
-            Entity::new_no_attrs(uid("Segment", segment.segment), groups)
+            let groups = segment.groups.iter().map(|&group| uid(EntityKind::SegmentGroup, group)).collect();
+            Entity::new_no_attrs(uid(EntityKind::Segment, segment.segment), groups)
         }));
         if !subject.tags.is_empty() || subject.inherits() {
-            let groups = subject.former_groups.iter().map(|&group| uid("Group", group));
+            let groups = subject.former_groups.iter().map(|&group| uid(EntityKind::Group, group));
             let groups = groups.chain(subject.predecessors.iter().map(|&id| uid(subject.kind, id)));
             let tags = subject.tags.iter().map(|(name, values)| {
                 let aliases = subject.group_aliases.iter().filter(|_| claims::is_groups(name));
                 (name.clone(), texts(values.iter().chain(aliases).map(|value| folded(value))))
             });
             entities.push(
-                Entity::new_with_tags(named("User", WIDER), [], groups, tags)
+                Entity::new_with_tags(named(EntityKind::User, WIDER), [], groups, tags)
                     .map_err(|error| failed(error.to_string()))?,
             );
         }
         if !self.covering.is_empty() {
-            let segments = self.covering.iter().map(|segment| uid("Segment", segment.segment));
-            let groups =
-                self.covering.iter().flat_map(|segment| &segment.groups).map(|&group| uid("SegmentGroup", group));
-            entities.push(Entity::new_no_attrs(named("Endpoint", WIDER), segments.chain(groups).collect()));
+            let segments = self.covering.iter().map(|segment| uid(EntityKind::Segment, segment.segment));
+            let groups = self
+                .covering
+                .iter()
+                .flat_map(|segment| &segment.groups)
+                .map(|&group| uid(EntityKind::SegmentGroup, group));
+            entities.push(Entity::new_no_attrs(named(EntityKind::Endpoint, WIDER), segments.chain(groups).collect()));
         }
         Entities::from_entities(entities, None).map_err(|error| failed(error.to_string()))
     }
@@ -862,30 +573,23 @@ fn good_until_ms(loaded: &Loaded, context: &Context) -> u64 {
 }
 
 static AUTHORIZER: LazyLock<Authorizer> = LazyLock::new(Authorizer::new);
-static CONNECT: LazyLock<EntityUid> = LazyLock::new(|| named("Action", "connect"));
-static EGRESS: LazyLock<EntityUid> = LazyLock::new(|| named("Action", "egress"));
-static ASSUME: LazyLock<EntityUid> = LazyLock::new(|| named("Action", "assume"));
+static CONNECT: LazyLock<EntityUid> = LazyLock::new(|| named(EntityKind::Action, "connect"));
+static EGRESS: LazyLock<EntityUid> = LazyLock::new(|| named(EntityKind::Action, "egress"));
+static ASSUME: LazyLock<EntityUid> = LazyLock::new(|| named(EntityKind::Action, "assume"));
 
-pub(super) fn uid(kind: &str, id: Id) -> EntityUid {
+pub(super) fn uid(kind: EntityKind, id: Id) -> EntityUid {
     named(kind, &id.to_string())
 }
 
 /// The entity with the time in each time zone.
 pub(super) fn clocks_uid() -> EntityUid {
-    named("Clocks", "now")
+    named(EntityKind::Clocks, "now")
 }
 
 fn endpoint_uid(endpoint: &Endpoint) -> EntityUid {
-    named("Endpoint", &endpoint.to_string())
+    named(EntityKind::Endpoint, &endpoint.to_string())
 }
 
-/// Parsed once: a request has dozens of entities.
-static TYPES: LazyLock<Vec<(&str, EntityTypeName)>> = LazyLock::new(|| {
-    let parse = |kind: &&'static str| (*kind, kind.parse().expect("kinds are names of entity types in the schema"));
-    KINDS.iter().chain(&["Action", "Clocks"]).map(parse).collect()
-});
-
-pub(super) fn named(kind: &str, id: &str) -> EntityUid {
-    let known = TYPES.iter().find(|(known, _)| *known == kind).map(|(_, parsed)| parsed.clone());
-    EntityUid::from_type_name_and_id(known.expect("the list is complete"), EntityId::new(id))
+pub(super) fn named(kind: EntityKind, id: &str) -> EntityUid {
+    EntityUid::from_type_name_and_id(kind.type_name(), EntityId::new(id))
 }

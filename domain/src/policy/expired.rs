@@ -1,6 +1,7 @@
 //! Finds the expiry that explains a missing permit.
 
-use super::evaluate::{Subject, judged, resource_scopes};
+use super::evaluate::{judged, resource_scopes};
+use super::subject::Subject;
 use super::{Context, PolicyIndex, Request, Verdict};
 use crate::State;
 use crate::end_date::{has_passed, text};

@@ -8,7 +8,9 @@ use serde_json::Value;
 
 use super::context::Reads;
 use super::denied_hosts::DeniedHosts;
+use super::entity::EntityKind;
 use super::template::{Tags, Times, asked_of, conjuncts, each_entity, reads_login_strength};
+use super::variation::Literals;
 use super::{PolicyRef, cautious};
 use crate::id::Id;
 use crate::rows::{self, PolicyMode};
@@ -77,14 +79,9 @@ const ENTRIES_MAX: usize = 1_000;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Scope {
     Any,
-    Kind(&'static str),
-    /// The ID comes first, because it is compared faster.
-    Entity(Id, &'static str),
+    Kind(EntityKind),
+    Entity(Id, EntityKind),
 }
-
-/// Entity types in the schema that can be in a scope.
-pub(super) const KINDS: [&str; 10] =
-    ["User", "Group", "Workload", "Process", "Device", "Anonymous", "Endpoint", "Segment", "SegmentGroup", "Software"];
 
 /// The scope of a stored policy; reading it takes a fraction of the time that loading the policy takes.
 #[derive(Deserialize)]
@@ -115,10 +112,6 @@ struct Named {
     id: String,
 }
 
-fn known(kind: &str) -> Option<&'static str> {
-    KINDS.into_iter().find(|known| *known == kind)
-}
-
 impl Constraint {
     fn scope(self, row: &rows::Policy) -> Option<Scope> {
         let within = self.within.map(|within| within.entity);
@@ -126,10 +119,10 @@ impl Constraint {
             ("All", None, None) => Some(Scope::Any),
             ("==" | "in" | "is", Some(Named { kind, id }), _) => {
                 let reference = row.references.get(id.strip_prefix('$')?.parse::<usize>().ok()?)?;
-                let known = known(&kind).filter(|_| reference.kind == kind);
+                let known = EntityKind::named(&kind).filter(|_| reference.kind == kind);
                 known.map(|kind| Scope::Entity(reference.id.unwrap_or_default(), kind))
             }
-            ("is", None, Some(kind)) => known(&kind).map(Scope::Kind),
+            ("is", None, Some(kind)) => EntityKind::named(&kind).map(Scope::Kind),
             _ => None,
         }
     }
@@ -145,6 +138,7 @@ pub(super) struct Loaded {
     mentions_forbid: bool,
     body: OnceLock<Result<Body, Broken>>,
     denied_hosts: OnceLock<DeniedHosts>,
+    literals: OnceLock<Literals>,
 }
 
 #[derive(Debug)]
@@ -280,6 +274,20 @@ impl PolicyIndex {
         self.tested.iter().copied()
     }
 
+    /// The segments and segment groups outside which no policy permits these principals anything; `None` if one might anywhere.
+    pub(super) fn applications_permitted_to(&self, principals: &[Scope]) -> Option<BTreeSet<Id>> {
+        let id = |scope: &Scope| match scope {
+            Scope::Entity(id, EntityKind::Segment | EntityKind::SegmentGroup) => Some(*id),
+            _ => None,
+        };
+        self.permitted_to(principals).map(id).collect()
+    }
+
+    /// Returns true if any policy has this scope for its principal.
+    pub(super) fn has_scope(&self, principal: &Scope) -> bool {
+        self.by_scope.contains_key(principal)
+    }
+
     /// The resources of the permits that can match these principals.
     pub(super) fn permitted_to<'a>(&'a self, principals: &'a [Scope]) -> impl Iterator<Item = &'a Scope> {
         let entries = principals.iter().filter_map(|principal| self.by_scope.get(principal)).flat_map(|it| it.iter());
@@ -289,7 +297,7 @@ impl PolicyIndex {
     /// Segments and segment groups to which a policy is limited; none if it can apply to every application.
     pub fn limited_to(&self, policy: Id) -> Option<Vec<Id>> {
         let only = |scope: &Scope| match scope {
-            Scope::Entity(id, "Segment" | "SegmentGroup") => Some(*id),
+            Scope::Entity(id, EntityKind::Segment | EntityKind::SegmentGroup) => Some(*id),
             _ => None,
         };
         let loaded = self.by_id.get(&policy)?;
@@ -382,8 +390,8 @@ impl Loaded {
         }
         for reference in row.references.iter().filter(|reference| !reference.namesakes.is_empty()) {
             let is_in_scope =
-                |kind: &&'static str| scopes[0].contains(&Scope::Entity(reference.id.unwrap_or_default(), kind));
-            if let Some(kind) = known(&reference.kind).filter(is_in_scope) {
+                |kind: &EntityKind| scopes[0].contains(&Scope::Entity(reference.id.unwrap_or_default(), *kind));
+            if let Some(kind) = EntityKind::named(&reference.kind).filter(is_in_scope) {
                 scopes[0].extend(reference.namesakes.iter().map(|id| Scope::Entity(*id, kind)));
             }
         }
@@ -414,6 +422,7 @@ impl Loaded {
             row,
             body: OnceLock::new(),
             denied_hosts: OnceLock::new(),
+            literals: OnceLock::new(),
         }
     }
 
@@ -452,6 +461,11 @@ impl Loaded {
             let policy = is_administrators_deny.then(|| serde_json::from_str(&self.row.template).ok()).flatten();
             policy.map_or_else(DeniedHosts::default, |policy| DeniedHosts::of(&policy))
         })
+    }
+
+    /// What it compares the circumstances of a request with.
+    pub fn literals(&self) -> &Literals {
+        self.literals.get_or_init(|| Literals::of(&self.row.template))
     }
 
     /// Returns true if it is a forbid.

@@ -1,6 +1,6 @@
 //! Explains a denial that is due to an earlier holder of the caller's name, or of their group's.
 
-use super::evaluate::Subject;
+use super::subject::Subject;
 use super::{Explanation, PolicyTrace, Reason};
 use crate::rows::{Group, Policy, Reference, User};
 use crate::{Id, State};

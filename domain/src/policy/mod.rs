@@ -31,20 +31,27 @@ mod denied_hosts;
 mod disabled;
 pub mod effects;
 mod entitlement;
+mod entity;
 mod evaluate;
 mod expected;
 mod expired;
 mod explain;
+mod explanation;
 mod fact;
 mod index;
 mod inherited;
 mod names;
 mod nesting;
 mod other_routes;
+mod outlook;
+#[cfg(test)]
+mod outlook_tests;
 pub mod period;
 mod phone;
 mod publishing;
 mod reach;
+mod reason;
+mod remedy;
 mod repeat;
 mod same_server;
 #[cfg(test)]
@@ -52,9 +59,11 @@ mod same_server_tests;
 mod schema;
 mod short;
 mod step_up;
+mod subject;
 mod talk;
 mod template;
 mod tree;
+mod variation;
 mod watched;
 
 #[cfg(test)]
@@ -80,20 +89,21 @@ pub use context::{Approval, Attested, CLIENT_TYPES, Claimed, Context, ELSEWHERE,
 pub(crate) use denied::GroupComparisons;
 pub(crate) use denied_hosts::DeniedHosts;
 pub use entitlement::{Entitlement, Entitlements, sample_hosts};
-pub use evaluate::{Permit, Reason, TIMED_VERDICT_MS_MAX, Verdict, decide};
+pub use evaluate::{Permit, TIMED_VERDICT_MS_MAX, Verdict, decide};
 pub use expected::{Checked, TestFailure, check_denials, check_expected, check_expected_with};
-pub use explain::{
-    EXPLAINED_POLICIES_MAX, Explanation, PolicyOutcome, PolicyTrace, ProfileTrace, SegmentTrace, Unmet, explain,
-};
+pub use explain::{EXPLAINED_POLICIES_MAX, explain};
+pub use explanation::{Explanation, PolicyOutcome, PolicyTrace, ProfileTrace, SegmentTrace, Unmet};
 pub use fact::Fact;
 pub(crate) use index::is_about_accounts;
 pub use index::{Broken, PolicyIndex};
 pub(crate) use names::{Effects, each_restricting, names_in, resolve, without_names};
 pub use names::{is_there, mistaken, name_now, names_now, profiles, rule_now, text_now, unresolved};
 pub use other_routes::other_routes;
+pub use outlook::{Circumstance, Outlook};
 pub use publishing::keep_tests;
 pub(crate) use reach::members;
 pub use reach::{has_user_egress, might_be_reached, might_reach, surely_reached, workloads_that_might_reach};
+pub use reason::Reason;
 pub use repeat::{Inputs, changed_profiles};
 pub use same_server::{ClosedServer, SAME_SERVER, may_be_restricted_server};
 pub use schema::{DEREFERENCES_MAX, SCHEMA};

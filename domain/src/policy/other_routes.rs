@@ -1,6 +1,7 @@
 //! What the review of one segment cannot see: other segments may lead to the same servers.
 
 use super::PolicyIndex;
+use super::entity::EntityKind;
 use super::index::Scope;
 use crate::State;
 use crate::rows::{PortRange, Segment};
@@ -15,8 +16,9 @@ pub fn other_routes(state: &State, policies: &PolicyIndex, segment: &Segment) ->
     let shares_port =
         |other: &Segment| segment.ports.iter().any(|own| other.ports.iter().any(|range| overlap(own, range)));
     let is_permitted = |other: &Segment| {
-        let mut scopes = vec![Scope::Any, Scope::Kind("Endpoint"), Scope::Entity(other.id(), "Segment")];
-        scopes.extend(other.groups.iter().map(|group| Scope::Entity(*group, "SegmentGroup")));
+        let mut scopes =
+            vec![Scope::Any, Scope::Kind(EntityKind::Endpoint), Scope::Entity(other.id(), EntityKind::Segment)];
+        scopes.extend(other.groups.iter().map(|group| Scope::Entity(*group, EntityKind::SegmentGroup)));
         policies.about(&scopes).iter().any(|loaded| !loaded.forbids() && !loaded.is_simulated())
     };
     let others = state

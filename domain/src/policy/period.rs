@@ -220,7 +220,7 @@ impl<I: Iterator<Item = Vec<u8>>> Walk<I> {
             let later = IndexedState::new(&after, segments, policies);
             let comparison = compare(&later.similar(&self.state), &later, at_ms, has_time);
             comparison.is_complete.then_some(())?;
-            principals.extend(comparison.effects.into_values().flatten());
+            principals.extend(comparison.principals(|_| true));
         }
         let actor_name = step.actor_name(&self.state);
         let change =

@@ -2,7 +2,7 @@
 //!
 //! **Invariant:** these settings only take access away.
 
-use super::evaluate::Subject;
+use super::subject::Subject;
 use super::{Explanation, Reason};
 use crate::rows::{Device, PhoneAccess};
 use crate::segment::Matched;

@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 
 use cedar_policy::Effect;
 
-use super::evaluate::{Subject, resource_scopes};
+use super::entity::EntityKind;
+use super::evaluate::resource_scopes;
 use super::index::Scope;
+use super::subject::Subject;
 use super::{Context, PolicyIndex, Principal, Request, Verdict};
 use crate::id::Id;
 use crate::rows::{Members, User, WebApplication, Workload};
@@ -25,17 +27,17 @@ pub fn might_reach(
     for scope in permitted(segments, policies, endpoint) {
         match scope {
             Scope::Any => found.extend(users().chain(workloads())),
-            Scope::Kind("User") => found.extend(users()),
-            Scope::Kind("Workload") => found.extend(workloads()),
-            Scope::Kind("Anonymous") => {
+            Scope::Kind(EntityKind::User) => found.extend(users()),
+            Scope::Kind(EntityKind::Workload) => found.extend(workloads()),
+            Scope::Kind(EntityKind::Anonymous) => {
                 let is_open = |row: &WebApplication| {
                     !row.spec.open_paths.is_empty() && row.endpoint(state).as_ref() == Ok(endpoint)
                 };
                 found.extend(state.rows().filter(is_open).map(|row| Principal::Anonymous(row.id())));
             }
-            Scope::Entity(id, "Group") => found.extend(members(state, *id).map(Principal::User)),
-            Scope::Entity(id, "User") => drop(found.insert(Principal::User(*id))),
-            Scope::Entity(id, "Workload") => drop(found.insert(Principal::Workload(*id))),
+            Scope::Entity(id, EntityKind::Group) => found.extend(members(state, *id).map(Principal::User)),
+            Scope::Entity(id, EntityKind::User) => drop(found.insert(Principal::User(*id))),
+            Scope::Entity(id, EntityKind::Workload) => drop(found.insert(Principal::Workload(*id))),
             Scope::Kind(_) | Scope::Entity(..) => {}
         }
     }
@@ -50,8 +52,8 @@ pub fn workloads_that_might_reach(
     endpoint: &Endpoint,
 ) -> Vec<Id> {
     let scopes = permitted(segments, policies, endpoint);
-    let all = scopes.contains(&Scope::Any) || scopes.contains(&Scope::Kind("Workload"));
-    workloads.filter(|id| all || scopes.contains(&Scope::Entity(*id, "Workload"))).collect()
+    let all = scopes.contains(&Scope::Any) || scopes.contains(&Scope::Kind(EntityKind::Workload));
+    workloads.filter(|id| all || scopes.contains(&Scope::Entity(*id, EntityKind::Workload))).collect()
 }
 
 /// Returns true if a policy might let some user reach an endpoint on the internet.
@@ -63,11 +65,7 @@ pub fn has_user_egress(segments: &SegmentIndex, policies: &PolicyIndex, endpoint
 /// The segments and segment groups outside which no policy permits a principal anything; `None` if one might anywhere.
 pub fn might_be_reached(state: &State, policies: &PolicyIndex, principal: Principal) -> Option<BTreeSet<Id>> {
     let scopes = Subject::find(state, principal).map(|(subject, _)| subject.scopes()).unwrap_or_default();
-    let id = |scope: &Scope| match scope {
-        Scope::Entity(id, "Segment" | "SegmentGroup") => Some(*id),
-        _ => None,
-    };
-    policies.permitted_to(&scopes).map(id).collect()
+    policies.applications_permitted_to(&scopes)
 }
 
 /// Tells, without evaluating anything, whether only permits without conditions bear on a user and an endpoint, so that
@@ -79,7 +77,7 @@ pub fn surely_reached(
     principal: Principal,
     context: Context,
 ) -> impl Fn(&Endpoint) -> bool {
-    let user = Subject::standing(state, principal, &context).ok().filter(|subject| subject.kind == "User");
+    let user = Subject::standing(state, principal, &context).ok().filter(|subject| subject.kind == EntityKind::User);
     move |endpoint| {
         let Some(user) = &user else { return false };
         let request = Request { principal, endpoint: endpoint.clone(), context: context.clone() };

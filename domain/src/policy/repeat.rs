@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::evaluate::{Subject, judged, judged_twice, permitted};
+use super::entity::EntityKind;
+use super::evaluate::{judged, judged_twice, permitted};
 use super::explain::explained;
+use super::subject::Subject;
 use super::{Context, Explanation, Fact, Permit, PolicyIndex, Principal, Reason, Request, Verdict, claims};
 use crate::id::Id;
 use crate::rows::{self, Group, User};
@@ -38,9 +40,9 @@ impl Inputs {
     /// The principal; none if it did not exist.
     pub fn principal(&self) -> Option<Principal> {
         self.principal.as_ref().map(|subject| match subject.kind {
-            "Workload" => Principal::Workload(subject.id),
-            "Device" => Principal::Device(subject.id),
-            "Anonymous" => Principal::Anonymous(subject.id),
+            EntityKind::Workload => Principal::Workload(subject.id),
+            EntityKind::Device => Principal::Device(subject.id),
+            EntityKind::Anonymous => Principal::Anonymous(subject.id),
             _ => Principal::User(subject.id),
         })
     }
@@ -137,7 +139,7 @@ impl Inputs {
             let user = state.by_id::<User>(subject.id);
             // Records of earlier releases lack it.
             if let Some(user) = &user {
-                subject.directory = super::evaluate::directory_name(state, user);
+                subject.directory = super::subject::directory_name(state, user);
             }
             let own = user.iter().flat_map(|user| state.groups_of(user)).filter(is_own);
             subject.groups.extend(own.map(|group| group.id()));

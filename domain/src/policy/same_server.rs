@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use super::evaluate::Subject;
+use super::subject::Subject;
 use super::{Fact, PolicyIndex, Reason, Request, Verdict};
 use crate::name::Host;
 use crate::segment::{Endpoint, Matched, SegmentIndex, parse_network};

@@ -176,7 +176,7 @@ fn any_of(conditions: &[String]) -> String {
 }
 
 /// `takes_away` is true if access is denied when the conditions are met.
-fn all_of(conditions: &Conditions, takes_away: bool) -> Result<Vec<String>, String> {
+pub(super) fn all_of(conditions: &Conditions, takes_away: bool) -> Result<Vec<String>, String> {
     let mut all = Vec::new();
     if !conditions.posture.is_empty() {
         all.push(format!("context.posture.containsAll({})", set(&conditions.posture)));

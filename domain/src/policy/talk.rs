@@ -8,6 +8,7 @@ use cedar_policy::{Context, Effect, Entities, Entity, EntityUid, Request, Restri
 use serde::Deserialize;
 use serde_json::Value;
 
+use super::entity::EntityKind;
 use super::evaluate::{Outcome, conclude, named, outcome, uid};
 use super::index::{Loaded, Scope};
 use super::{PolicyRef, Reason};
@@ -16,7 +17,7 @@ use crate::id::Id;
 use crate::rows::{self, Transport};
 use crate::segment::transport_name;
 
-pub(super) static TALK: LazyLock<EntityUid> = LazyLock::new(|| named("Action", "talk"));
+pub(super) static TALK: LazyLock<EntityUid> = LazyLock::new(|| named(EntityKind::Action, "talk"));
 
 /// Returns true if a policy is about the action `talk`.
 pub fn is_about_talk(policy: &rows::Policy) -> bool {
@@ -122,7 +123,10 @@ impl TalkPolicies {
 
 fn request(from: &[Id], to: &[Id], transport: Transport, port: u16) -> Option<(Request, Entities)> {
     let process = |name, software: &[Id]| {
-        Entity::new_no_attrs(named("Process", name), software.iter().map(|id| uid("Software", *id)).collect())
+        Entity::new_no_attrs(
+            named(EntityKind::Process, name),
+            software.iter().map(|id| uid(EntityKind::Software, *id)).collect(),
+        )
     };
     let (from, to) = (process("from", from), process("to", to));
     let context = Context::from_pairs([

@@ -442,7 +442,7 @@ fn policies_about_several_groups_are_found_by_each_of_them() {
     }
     let index = PolicyIndex::build(&company.state);
     let candidates = |who: Id| {
-        let subject = evaluate::Subject::find(&company.state, Principal::User(who)).unwrap().0;
+        let subject = subject::Subject::find(&company.state, Principal::User(who)).unwrap().0;
         let matched = SegmentIndex::build(&company.state).matched(&alice().endpoint);
         index.candidates(&subject.scopes(), &evaluate::resource_scopes(&matched)).len()
     };
@@ -642,7 +642,7 @@ fn only_policies_whose_scope_can_match_are_evaluated() {
     }
     company = company.policy(SALES_MAY);
     let index = PolicyIndex::build(&company.state);
-    let subject = evaluate::Subject::find(&company.state, Principal::User(ALICE)).unwrap().0;
+    let subject = subject::Subject::find(&company.state, Principal::User(ALICE)).unwrap().0;
     let matched = SegmentIndex::build(&company.state).matched(&alice().endpoint);
     let candidates = index.candidates(&subject.scopes(), &evaluate::resource_scopes(&matched));
     assert_eq!(candidates.len(), 1);

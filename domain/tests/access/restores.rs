@@ -94,6 +94,12 @@ fn unnamed(lost: &State, indexed: &IndexedState<'_>, restored: &State, beyond: &
     }
     let is_listed = |name: &str| beyond.lost.iter().any(|(_, text)| text.to_lowercase().contains(&name.to_lowercase()));
     for (effect, principals) in compare(indexed, &indexed.similar(restored), lost.time_ms(), &|| true).effects {
+        if let Target::JoinRule(name) | Target::Workload(name) | Target::Directory(name) = &effect.target {
+            if effect.direction == Direction::Gain && !is_listed(&format!("`{name}`")) {
+                return Some(format!("{:?} admits more", effect.target));
+            }
+            continue;
+        }
         let (Direction::Gain, Target::Application(name) | Target::Egress(name) | Target::Talk(name)) =
             (effect.direction, &effect.target)
         else {
@@ -128,7 +134,7 @@ fn unnamed(lost: &State, indexed: &IndexedState<'_>, restored: &State, beyond: &
         if !cause.status && policies.any(has_listed_part) {
             continue;
         }
-        for principal in principals {
+        for principal in principals.iter().copied() {
             // A sign-in that was not asked for a claim is denied in doubt, but its user could have signed in again.
             let lacks_claim = lost.logins_of(principal.id()).iter().any(|login| !login.unasked.is_empty());
             let reads_claims = |name: &String| {

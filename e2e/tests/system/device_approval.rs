@@ -35,6 +35,10 @@ fn a_running_client_gets_access_once_its_device_is_approved_in_a_browser() {
             assert!(exchange(listener).is_err());
             let why = shop.deployment.says("explain --user ann@test.example --device laptop shop");
             assert!(why.contains("waiting for an administrator's approval"), "{why}");
+            for words in ["status", "doctor", "why shop.internal", "ping shop.internal"] {
+                let said = shop.deployment.says(&format!("client {words} --state {}", text(&state)));
+                assert!(said.contains("waiting for an administrator's approval"), "{words}: {said}");
+            }
             assert!(shop.deployment.says("device list --unapproved").contains("laptop"));
             mail.wait_for("ops@example.com", "ann@test.example has enrolled the device laptop");
         } else {

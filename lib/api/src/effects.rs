@@ -14,7 +14,7 @@ const NAMES_SHOWN: usize = 10;
 /// The effects of a change on access.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AccessEffects {
-    /// False if the comparison ran out of time, so that effects may be missing.
+    /// False if the comparison ran out of time or memory, so that effects may be missing.
     pub complete: bool,
     /// Everybody who gains or may gain anything.
     pub gaining: Headcount,
@@ -42,9 +42,10 @@ pub struct Headcount {
 pub struct AccessChange {
     /// Whether it is gained or lost.
     pub direction: Direction,
-    /// `application`, `egress` (an application on the internet), `role`, `delegation`, or `talk` (a policy about programs).
+    /// `application`, `egress` (an application on the internet), `account`, `role`, `delegation`, `talk` (a policy about programs),
+    /// or who can have an identity: `join_rule`, `workload` or `directory`.
     pub kind: String,
-    /// Name of the application, role, delegation or policy.
+    /// Name of the role or object.
     pub name: String,
     /// In which circumstances.
     pub certainty: Certainty,
@@ -68,7 +69,7 @@ impl AccessEffects {
     /// What the list of changes leaves out, if anything.
     pub fn caveat(&self) -> Option<String> {
         match (self.complete, self.omitted) {
-            (false, _) => Some("the comparison of access timed out: others may gain or lose access too".to_owned()),
+            (false, _) => Some("the comparison of access was cut short: others may gain or lose access too".to_owned()),
             (true, 0) => None,
             (true, omitted) => Some(format!("and {omitted} more changes of access")),
         }
@@ -104,16 +105,24 @@ impl AccessChange {
             "account" => format!("the account {name}"),
             "egress" => format!("egress to {name}"),
             "talk" => format!("connections by policy `{name}`"),
+            "join_rule" => format!("the identity that join rule `{name}` gives"),
+            "workload" => format!("the identity of workload `{name}`"),
+            "directory" => format!("the identities of directory `{name}`"),
             _ => name.clone(),
         };
-        let who = if self.count.total() == 0 { "programs".to_owned() } else { self.count.to_string() };
+        let who = match self.kind.as_str() {
+            _ if self.count.total() > 0 => self.count.to_string(),
+            "talk" => "programs".to_owned(),
+            "directory" => "accounts at an identity provider".to_owned(),
+            _ => "machines".to_owned(),
+        };
         let verb = if self.direction == Direction::Gain { "gain" } else { "lose" };
         let ending = if self.count.users + self.count.workloads == 1 && self.count.anonymous == 0 { "s" } else { "" };
         let from = self.from_ms.map(|at_ms| format!(" from {}", end_date::text(at_ms))).unwrap_or_default();
         match self.certainty {
             Certainty::Always => format!("{who} {verb}{ending} {what}{from}"),
             Certainty::Conditional => format!("{who} {verb}{ending} conditional access to {what}{from}"),
-            Certainty::Possible if self.kind == "talk" => format!("{who} may {verb} {what}"),
+            Certainty::Possible if self.count.total() == 0 => format!("{who} may {verb} {what}"),
             Certainty::Possible => format!("{who} may {verb} {what} in some circumstances{from}"),
         }
     }

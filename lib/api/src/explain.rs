@@ -1,6 +1,9 @@
 //! Why access is allowed or denied, over which path, and for whom.
 
+use std::collections::BTreeSet;
+
 use selvedge_domain::path::Cost;
+use selvedge_domain::policy::Circumstance;
 use selvedge_domain::policy::{Explanation, Reason};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -15,11 +18,14 @@ pub struct Explained {
     /// Verdict of the current policy, or of that time.
     #[serde(deserialize_with = "with_any_reason")]
     pub explanation: Explanation,
+    /// What the verdict depends on that the question leaves open. Unless this is empty, `explanation` is the most favourable case.
+    #[serde(default)]
+    pub depends_on: BTreeSet<Circumstance>,
     /// For a denial or session: its audit record, with the log position and policy revision that it was based on.
     #[schema(value_type = Option<Value>)]
     pub recorded: Option<AuditLine>,
     /// False if the caller's address, country and platform are unknown, because their client is not connected to this
-    /// broker. Policies with such conditions may then give a different verdict.
+    /// broker.
     pub connected: bool,
     /// False if the user is not signed in anywhere, and must sign in first.
     pub logged_in: bool,
@@ -274,6 +280,9 @@ pub struct PrincipalView {
     /// The accounts on an application with `credential`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub accounts: Vec<String>,
+    /// What access depends on; empty if it does not.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub depends_on: BTreeSet<Circumstance>,
 }
 
 /// What a user or workload can reach.
@@ -297,4 +306,7 @@ pub struct ReachableView {
     /// The accounts on an application with `credential`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub accounts: Vec<String>,
+    /// What access depends on; empty if it does not.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub depends_on: BTreeSet<Circumstance>,
 }

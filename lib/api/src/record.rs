@@ -682,7 +682,7 @@ impl AccessRequested {
 pub struct AccessChangeRecord {
     /// Whether access was gained or lost.
     pub direction: Direction,
-    /// `application`, `egress`, `account`, `talk`, `role` or `delegation`.
+    /// `application`, `egress`, `account`, `talk`, `role`, `delegation`, `join_rule`, `workload` or `directory`.
     pub target_kind: String,
     /// The target's name at the time.
     pub target: String,

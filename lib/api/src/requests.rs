@@ -30,7 +30,7 @@ pub struct RequestView {
     pub comment: String,
     /// When it was approved or denied.
     pub answered_ms: u64,
-    /// When the approval ends, or ended.
+    /// When the approval ends or ended, or policies stop accepting it if that is earlier.
     pub until_ms: u64,
     /// True if access is approved now.
     pub in_force: bool,
@@ -38,6 +38,9 @@ pub struct RequestView {
     pub own: bool,
     /// True if the caller may approve or deny it.
     pub can_answer: bool,
+    /// True if the caller can end the approval.
+    #[serde(default)]
+    pub can_revoke: bool,
 }
 
 /// Access requests.

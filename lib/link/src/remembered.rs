@@ -42,7 +42,7 @@ impl Store {
 
     /// Replaces the zones, and saves them in the background if they have changed.
     pub(crate) fn keep(self: &Arc<Self>, zones: &Zones) {
-        let zones = Some(Zones { exits: Vec::new(), ..zones.clone() });
+        let zones = Some(Zones { exits: Vec::new(), awaits_approval: false, ..zones.clone() });
         let mut newest = self.newest.lock();
         if *newest == zones {
             return;
@@ -69,7 +69,18 @@ impl Store {
 
 impl From<Zones> for Stored {
     fn from(zones: Zones) -> Self {
-        let Zones { zones, names, pass, wildcards, networks, search, internet, sign_in_hosts, exits: _ } = zones;
+        let Zones {
+            zones,
+            names,
+            pass,
+            wildcards,
+            networks,
+            search,
+            internet,
+            sign_in_hosts,
+            exits: _,
+            awaits_approval: _,
+        } = zones;
         Self { zones, names, pass, wildcards, networks, search, internet, sign_in_hosts }
     }
 }
@@ -77,7 +88,7 @@ impl From<Zones> for Stored {
 impl From<Stored> for Zones {
     fn from(stored: Stored) -> Self {
         let Stored { zones, names, pass, wildcards, networks, search, internet, sign_in_hosts } = stored;
-        Self { zones, names, pass, wildcards, networks, search, internet, sign_in_hosts, exits: Vec::new() }
+        Self { zones, names, pass, wildcards, networks, search, internet, sign_in_hosts, ..Self::default() }
     }
 }
 

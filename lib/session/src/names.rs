@@ -17,8 +17,8 @@ impl Client {
     /// Resolves a host. A name in a zone gets an address made up by the brokers, if the name exists for this user; an
     /// address resolves to itself.
     ///
-    /// **Errors**: [`Error::NoSuchName`] for names that are denied, unknown or currently unreachable, which look the
-    /// same; [`Error::NotPrivate`] for names left to the machine's own resolver.
+    /// **Errors**: [`Error::NoSuchName`] for names that are denied or unknown, which look the same; [`Error::Unavailable`]
+    /// if no connector serves one that is allowed; [`Error::NotPrivate`] for names left to the machine's own resolver.
     pub async fn resolve(&self, host: &str) -> Result<IpAddr, Error> {
         self.lookup(host, false).await.map(|resolved| resolved.address)
     }

@@ -77,6 +77,9 @@ impl Client {
         if let Some(login) = &status.login {
             note("login", if login.is_valid() { Ok(login.to_string()) } else { Err(login.to_string()) })?;
         }
+        if status.awaits_approval {
+            return note("device", Err(selvedge_types::notices::AWAITS_APPROVAL.to_owned()));
+        }
         let found = match self.lookup(host, false).await {
             Ok(found) => found,
             Err(Error::NoSuchName { .. }) => {

@@ -496,8 +496,10 @@ impl Own {
                 }),
                 None => self.ask_any(name, 0, &question).await?,
             };
-            if !matches!(answer, Answer::Busy) {
-                return Ok(answer);
+            match answer {
+                Answer::Busy => {}
+                Answer::Unavailable => return Err(Error::Unavailable(name.to_owned())),
+                answer => return Ok(answer),
             }
             refusals += 1;
             sleep(retry.fail_with_jitter(rand::random()).min(BUSY_TIMEOUT.saturating_sub(begun.elapsed()))).await;
@@ -547,6 +549,7 @@ impl Own {
             brokers: self.links.status(),
             overloaded: self.overloaded_brokers(),
             zones: zones.as_ref().map(|zones| zones.zones.clone()),
+            awaits_approval: zones.as_ref().is_some_and(|zones| zones.awaits_approval),
             is_remembered: zones.is_some() && !is_received,
             pass: zones.as_ref().map(|zones| zones.pass.clone()).unwrap_or_default(),
             wildcards: zones.as_ref().map(|zones| zones.wildcards.clone()).unwrap_or_default(),

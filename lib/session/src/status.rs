@@ -69,6 +69,9 @@ pub struct Status {
     /// Brokers can be reached, but this device was revoked, disabled or put on hold.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_expelled: bool,
+    /// The device has no access until an administrator approves it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_approval: bool,
     /// Brokers refuse this device until it is enrolled again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub must_enrol: bool,
@@ -206,6 +209,9 @@ impl fmt::Display for Status {
         }
         if let Some(login) = &self.login {
             writeln!(f, "login        {login}")?;
+        }
+        if self.awaits_approval {
+            writeln!(f, "approval     {}", selvedge_types::notices::AWAITS_APPROVAL)?;
         }
         if let Some(facts) = self.facts.as_ref().filter(|facts| !facts.is_empty()) {
             let facts: Vec<_> = facts.iter().map(|(name, value)| format!("{name}: {value}")).collect();

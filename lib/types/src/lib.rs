@@ -11,6 +11,7 @@ pub mod limits;
 pub mod log_filter;
 pub mod name;
 pub mod networks;
+pub mod notices;
 pub mod open_path;
 pub mod outlier;
 pub mod phone;

@@ -61,6 +61,13 @@ pub fn host_and_port(text: &str) -> Result<(String, Option<u16>), InvalidTarget>
     }
 }
 
+/// The account in `root@host` or a URL, without a password.
+pub fn account_in(text: &str) -> Option<&str> {
+    let rest = text.trim().split_once("://").map_or(text.trim(), |(_, rest)| rest);
+    let (user, _) = rest.split(['/', '\\', '?', '#']).next()?.rsplit_once('@')?;
+    user.split(':').next()
+}
+
 fn default_port(scheme: &str) -> Option<u16> {
     Some(match scheme.to_ascii_lowercase().trim_start_matches("jdbc:") {
         "ftp" => 21,
@@ -91,6 +98,17 @@ fn default_port(scheme: &str) -> Option<u16> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_account_is_read_without_its_password() {
+        for (text, account) in [
+            ("root@db:22", Some("root")),
+            ("postgres://app:secret@db/orders", Some("app")),
+            ("https://wiki/@ann", None),
+        ] {
+            assert_eq!(account_in(text), account);
+        }
+    }
 
     #[test]
     fn hosts_addresses_and_urls_are_accepted() {

@@ -3,17 +3,20 @@
 use std::time::Instant;
 
 use anyhow::ensure;
-use selvedge_benches::machine::median;
-use selvedge_domain::command::{ChangeGroup, GroupFields};
+use selvedge_benches::machine::{median, rss_bytes, take_peak_rss_bytes};
+use selvedge_domain::command::{AddUser, ChangeGroup, GroupFields, Invite, InviteUsers};
 use selvedge_domain::policy::PolicyIndex;
 use selvedge_domain::policy::effects::{IndexedState, compare};
 use selvedge_domain::segment::SegmentIndex;
 use selvedge_domain::testing::{self, NODE, Replica};
-use selvedge_domain::{Actor, Body, Id, Outcome};
+use selvedge_domain::{Actor, Body, Id, Outcome, sha256};
 
 use crate::{GROUPS, POLICIES, groups_of, host, text};
 
 const USERS: u64 = 100_000;
+const APPLICATIONS: u64 = 1_000;
+/// Users in a list or rule. A policy can have at most 32 KiB.
+const NAMES: u64 = 1_000;
 const RUNS: usize = 5;
 /// Objects in one transaction.
 const BATCH: usize = 1_000;
@@ -22,10 +25,111 @@ const BATCH: usize = 1_000;
 pub fn measure() -> anyhow::Result<String> {
     let [_, few_ms] = milliseconds(USERS / 10)?;
     let [member_ms, policy_ms] = milliseconds(USERS)?;
+    let bulk = [Source::Scim, Source::Local].map(|source| gain(source, USERS, APPLICATIONS));
+    let mut peak_mib = 0;
+    let mut slope = policy_ms / few_ms;
+    for (source, large) in [Source::Scim, Source::Local].into_iter().zip(bulk) {
+        let (large_ms, mib) = large?;
+        peak_mib = peak_mib.max(mib);
+        for (users, applications) in [(USERS / 10, APPLICATIONS), (USERS, APPLICATIONS / 10)] {
+            slope = slope.max(large_ms / gain(source, users, applications)?.0);
+        }
+    }
+    for source in [Source::List, Source::Rule] {
+        slope = slope.max(gain(source, NAMES, 1)?.0 / gain(source, NAMES / 10, 1)?.0);
+    }
     Ok(format!(
-        "effects_member_ms={member_ms:.1} effects_policy_ms={policy_ms:.0} effects_slope={:.1}",
-        policy_ms / few_ms
+        "effects_member_ms={member_ms:.1} effects_policy_ms={policy_ms:.0} effects_bulk_mib={peak_mib} effects_slope={slope:.1}"
     ))
+}
+
+/// How users get their access.
+#[derive(Clone, Copy, Debug)]
+enum Source {
+    /// A directory creates them, and adds them to its group.
+    Scim,
+    /// They are imported into a local group.
+    Local,
+    /// A file lists them in a group.
+    List,
+    /// A rule names them.
+    Rule,
+}
+
+/// The milliseconds and added MiB of a comparison in which every user gains every application.
+fn gain(source: Source, user_count: u64, application_count: u64) -> anyhow::Result<(f64, u64)> {
+    let mut replica = Replica::new();
+    let (owner, directory) = (replica.owner(), replica.directory());
+    let names = Vec::from_iter((0..user_count).map(|number| format!("u{number}")));
+    let segments = (0..application_count).map(|number| testing::segment(&format!("s{number}"), &host(number), "443"));
+    let rule = |number| {
+        testing::objects(&format!(
+            "{{kind: Policy, name: p{number}, allow: {{groups: [staff], segments: [s{number}]}}}}"
+        ))
+    };
+    let puts = testing::group_objects().into_iter().chain(segments).chain((0..application_count).flat_map(rule));
+    commit(&mut replica, owner.clone(), testing::apply(puts.collect()))?;
+    let push = |replica: &mut Replica| -> anyhow::Result<Vec<Id>> {
+        names
+            .iter()
+            .map(|name| Ok(commit(replica, directory.clone(), Body::CreateUser(testing::user(name)))?[0]))
+            .collect()
+    };
+    let before;
+    match source {
+        Source::Scim => {
+            let fields = GroupFields { display_name: "staff".into(), ..GroupFields::default() };
+            let id = commit(&mut replica, directory.clone(), Body::CreateGroup(fields))?[0];
+            before = replica.state.clone();
+            for some in push(&mut replica)?.chunks(BATCH) {
+                let change = ChangeGroup { id, add: some.to_vec(), ..ChangeGroup::default() };
+                commit(&mut replica, directory.clone(), Body::ChangeGroup(change))?;
+            }
+        }
+        Source::Local => {
+            before = replica.state.clone();
+            for some in names.chunks(BATCH) {
+                let user = |name: &String| AddUser {
+                    user_name: name.clone(),
+                    groups: vec!["staff".into()],
+                    invite: Invite {
+                        secret_sha256: sha256(&[name.as_bytes()]).to_vec(),
+                        life_ms: 60_000,
+                        ..Invite::default()
+                    },
+                    ..AddUser::default()
+                };
+                let import = InviteUsers { new: some.iter().map(user).collect(), ..InviteUsers::default() };
+                commit(&mut replica, owner.clone(), Body::InviteUsers(import))?;
+            }
+        }
+        Source::List | Source::Rule => {
+            push(&mut replica)?;
+            before = replica.state.clone();
+            let users = names.join(", ");
+            let object = match source {
+                Source::List => format!("{{kind: Group, name: staff, users: [{users}]}}"),
+                _ => format!("{{kind: Policy, name: named, allow: {{users: [{users}]}}}}"),
+            };
+            commit(&mut replica, owner, testing::apply(testing::objects(&object)))?;
+        }
+    }
+    let indexes = (SegmentIndex::build(&before), PolicyIndex::build(&before));
+    let pid = std::process::id();
+    take_peak_rss_bytes(pid)?;
+    let rss_bytes = rss_bytes(pid)?;
+    let mut samples = Vec::new();
+    for _ in 0..RUNS {
+        let begin = Instant::now();
+        let indexed = IndexedState::new(&before, &indexes.0, &indexes.1);
+        let comparison = compare(&indexed, &indexed.similar(&replica.state), replica.now_ms, &|| true);
+        samples.push(begin.elapsed().as_secs_f64() * 1e3);
+        let gains: usize = comparison.effects.values().map(|principals| principals.len()).sum();
+        ensure!(comparison.is_complete && gains as u64 == user_count * application_count, "{gains} gains were found");
+    }
+    let (ms, mib) = (median(&samples), take_peak_rss_bytes(pid)?.saturating_sub(rss_bytes) >> 20);
+    println!("{user_count} users gain {application_count} applications ({source:?}): {ms:.1} ms, {mib} MiB");
+    Ok((ms, mib))
 }
 
 /// For one user who joins a group, and for one policy that opens an application to all users.

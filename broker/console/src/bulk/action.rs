@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use selvedge_api::access::LoginsOf;
 use selvedge_api::machines::{ApproveDevice, DeleteDevice, Revoke};
-use selvedge_api::people::{UserAction, UserGroups, Which, WhichLocalUser};
+use selvedge_api::people::{Regrouped, UserAction, UserGroups, Which, WhichLocalUser};
 use selvedge_api::sessions::Cut;
 use selvedge_broker_web::ask::Refused;
 use selvedge_domain::Permission;
@@ -33,6 +33,13 @@ pub(crate) enum Step {
     Enable,
     Disable,
     Delete,
+}
+
+/// What an action has done to one row.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Done,
+    Unchanged,
 }
 
 impl BulkAction {
@@ -166,11 +173,11 @@ impl BulkAction {
     }
 
     /// Applies it to one row.
-    pub(super) async fn apply(self, visitor: &Visitor, key: &str, group: &str) -> Result<(), Refused> {
+    pub(super) async fn apply(self, visitor: &Visitor, key: &str, group: &str) -> Result<Outcome, Refused> {
         let id = key.to_owned();
         let subject = format!("{}/{key}", self.noun());
         let invalid = || Refused { status: StatusCode::BAD_REQUEST, why: "this row cannot be changed here".to_owned() };
-        match self {
+        let done = match self {
             Self::Users(UserAction::Enable) | Self::Devices(Step::Enable) => {
                 change(visitor, "POST", "/api/v1/enable", &Which { subject }).await
             }
@@ -183,7 +190,8 @@ impl BulkAction {
             Self::Users(action @ (UserAction::AddToGroup | UserAction::RemoveFromGroup)) => {
                 let mut body = UserGroups { user: id, add: Vec::new(), remove: Vec::new() };
                 if action == UserAction::AddToGroup { &mut body.add } else { &mut body.remove }.push(group.to_owned());
-                change(visitor, "POST", "/api/v1/users/groups", &body).await
+                let answer: Regrouped = visitor.ask.change("POST", "/api/v1/users/groups", &body).await?;
+                return Ok(if answer.unchanged { Outcome::Unchanged } else { Outcome::Done });
             }
             Self::SignOutUsers => change(visitor, "POST", "/api/v1/users/sign-out", &LoginsOf { user: id }).await,
             Self::ApproveDevices => {
@@ -204,6 +212,7 @@ impl BulkAction {
                 _ => Err(invalid()),
             },
             Self::Objects(..) => Err(invalid()),
-        }
+        };
+        done.map(|()| Outcome::Done)
     }
 }

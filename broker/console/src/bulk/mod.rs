@@ -13,11 +13,12 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use futures::{StreamExt as _, stream};
 use selvedge_api::effects::AccessEffects;
-use selvedge_api::people::{GroupList, UsersChange, UsersPreview};
+use selvedge_api::people::{GroupList, UserAction, UsersChange, UsersPreview};
 use selvedge_broker_web::ask::Refused;
 use selvedge_domain::spec::{Edit, Key, Kind};
 use serde::de::IgnoredAny;
 
+use self::action::Outcome;
 pub(crate) use self::action::{BulkAction, Step};
 use crate::act::is_page;
 use crate::frame::{Frame, count, plain, sentence, show, stopped};
@@ -27,6 +28,8 @@ use crate::review::{self, Draft};
 use crate::visitor::{RefusalPage as _, Visitor};
 
 pub(super) const PATH: &str = "/console/bulk";
+pub(super) const NO_OWNER_LEFT: &str =
+    "No owner would be left to appoint administrators or enable owners. Invite another owner first.";
 const ROWS_MAX: usize = PAGE_SIZES[PAGE_SIZES.len() - 1];
 const REQUESTS_AT_ONCE: usize = 8;
 /// For a row that meets the rate limit.
@@ -73,18 +76,23 @@ struct Page {
 enum Stage {
     /// With the groups to choose from.
     ChooseGroup(Vec<String>),
-    Review(Option<AccessEffects>),
+    /// With warnings.
+    Review(Option<AccessEffects>, Vec<&'static str>),
     Done,
 }
 
 pub(super) async fn send(visitor: Visitor, Form(form): Form<Vec<(String, String)>>) -> Result<Response, Response> {
     // Checks the credential.
     visitor.ask.own::<IgnoredAny>("/api/v1/whoami").await.map_err(Refused::page)?;
-    let request = Request::read(&form).map_err(|why| stopped(StatusCode::BAD_REQUEST, "Nothing was changed", &why))?;
+    let mut request =
+        Request::read(&form).map_err(|why| stopped(StatusCode::BAD_REQUEST, "Nothing was changed", &why))?;
     if BulkAction::offered(&[request.action], &visitor).is_empty() {
         let why = "Ask an owner for the required role.".to_owned();
         return Err(Refused { status: StatusCode::FORBIDDEN, why }.page());
     }
+    // The visitor's own row comes last, because it may end their credential.
+    let own_key = visitor.own_row();
+    request.rows.sort_by_key(|row| Some(&row.key) == own_key.as_ref());
     let shown = match request.action {
         BulkAction::Objects(kind, step) => review_objects(&visitor, &request, kind, step).await,
         action if action.needs_group() && request.group.is_empty() => choose_group(&visitor, request).await,
@@ -140,7 +148,7 @@ async fn review_objects(visitor: &Visitor, request: &Request, kind: Kind, step: 
     let (draft, warnings) = match step {
         Step::Delete => {
             let keys = Vec::from_iter(names.map(|name| Key { kind, name: name.to_owned() }));
-            (Draft::of(Vec::new(), &keys, String::new()), crate::lifecycle::check_deletions(visitor, &keys).await?)
+            crate::lifecycle::deleting(visitor, &keys).await?
         }
         Step::Disable | Step::Enable => {
             let edits = Vec::from_iter(names.map(|name| Edit::disable(kind, name, step == Step::Disable)));
@@ -168,17 +176,27 @@ async fn review(visitor: &Visitor, request: Request) -> Result<Response, Refused
     let (access, refused) = preview.map_or((None, BTreeMap::new()), |it| (Some(it.access), it.refused));
     let failure = |row: &Selected| Some((row.name.clone(), sentence(refused.get(&row.key)?)));
     let failures = request.rows.iter().filter_map(failure).collect();
+    let mut warnings = Vec::new();
+    if matches!(request.action, BulkAction::Users(UserAction::Disable | UserAction::Delete)) {
+        let changed = Vec::from_iter(request.rows.iter().map(|row| &row.key).filter(|key| !refused.contains_key(*key)));
+        if visitor.own_row().is_some_and(|own| changed.contains(&&own)) {
+            warnings.push("This includes your own account: you will be signed out.");
+        }
+        let users = Vec::from_iter(changed.iter().filter_map(|key| key.parse().ok()));
+        warnings.extend(visitor.ask.context.cluster.state().are_last_owners(&users).then_some(NO_OWNER_LEFT));
+    }
     let title = format!("{}?", request.in_words());
-    Ok(request.page(visitor, title, Stage::Review(access), failures))
+    Ok(request.page(visitor, title, Stage::Review(access, warnings), failures))
 }
 
 async fn apply(visitor: &Visitor, request: Request) -> Result<Response, Refused> {
-    // Adding a member to a group that is gone would create it.
-    if request.action.needs_group() {
-        request.preview(visitor).await?;
-    }
+    // Rows are sent several at a time, so those that the review's order refuses are not sent at all.
+    let refused = &request.preview(visitor).await?.map(|preview| preview.refused).unwrap_or_default();
     let (action, group) = (request.action, request.group.as_str());
     let one = |row: Selected| async move {
+        if let Some(why) = refused.get(&row.key) {
+            return Err((row.name, sentence(why)));
+        }
         let mut outcome = action.apply(visitor, &row.key, group).await;
         for _ in 0..RETRIES_MAX {
             if !outcome.as_ref().is_err_and(|refused| refused.status == StatusCode::TOO_MANY_REQUESTS) {
@@ -187,20 +205,22 @@ async fn apply(visitor: &Visitor, request: Request) -> Result<Response, Refused>
             tokio::time::sleep(RETRY_PAUSE).await;
             outcome = action.apply(visitor, &row.key, group).await;
         }
-        Some((row.name, sentence(&outcome.err()?.why)))
+        outcome.map_err(|refused| (row.name, sentence(&refused.why)))
     };
-    // The visitor's own row comes last, because it may end their credential.
     let own_key = visitor.own_row();
     let (own, others): (Vec<_>, Vec<_>) =
         request.rows.iter().cloned().partition(|row| Some(&row.key) == own_key.as_ref());
-    let mut failures = Vec::new();
+    let mut outcomes = Vec::new();
     for rows in [others, own] {
-        let outcomes: Vec<_> = stream::iter(rows).map(one).buffered(REQUESTS_AT_ONCE).collect().await;
-        failures.extend(outcomes.into_iter().flatten());
+        outcomes.extend(stream::iter(rows).map(one).buffered(REQUESTS_AT_ONCE).collect::<Vec<_>>().await);
     }
-    let title = match failures.len() {
-        0 => format!("{}: done", request.in_words()),
-        failed => format!("{}: {} done, {failed} failed", request.in_words(), request.rows.len() - failed),
+    let [done, unchanged] = [Outcome::Done, Outcome::Unchanged]
+        .map(|wanted| outcomes.iter().filter(|outcome| outcome.as_ref() == Ok(&wanted)).count());
+    let failures = Vec::from_iter(outcomes.into_iter().filter_map(Result::err));
+    let others = [(unchanged, "unchanged"), (failures.len(), "failed")].into_iter().filter(|(number, _)| *number > 0);
+    let title = match String::from_iter(others.map(|(number, word)| format!(", {number} {word}"))).as_str() {
+        "" => format!("{}: done", request.in_words()),
+        others => format!("{}: {done} done{others}", request.in_words()),
     };
     Ok(request.page(visitor, title, Stage::Done, failures))
 }

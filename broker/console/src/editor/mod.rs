@@ -12,7 +12,9 @@ use selvedge_api::config::ObjectList;
 use selvedge_broker_web::ask::{Ask, Refused};
 use selvedge_domain::Permission;
 use selvedge_domain::name::{Pattern, is_in_zone};
+use selvedge_domain::rows::{Segment, WebApplication};
 use selvedge_domain::spec::{Delegation, Key, Kind, Object, SegmentGroup, Zone};
+use selvedge_domain::state::IndexKey;
 
 pub(super) use layouts::ObjectForm;
 
@@ -139,7 +141,9 @@ pub(super) async fn reviewed(
     let warning = |zone| format!("{zone} becomes a DNS zone: clients stop using system DNS for it and its subdomains");
     warnings.extend(zones.iter().map(warning));
     let zones = zones.into_iter().map(|name| Object::Zone(Zone { name, ..Zone::default() }));
-    let draft = Draft::of(std::iter::once(object).chain(group).chain(zones).collect(), &[], String::new());
+    let pinned = pinned_web_applications(&visitor, &object);
+    let draft =
+        Draft::of(std::iter::once(object).chain(group).chain(zones).chain(pinned).collect(), &[], String::new());
     if values.one("step") == "text" {
         if let Some(key) = checks::SECRETS.into_iter().find(|key| values.new_secret(key).is_some()) {
             return Err(again(Mistake::at(
@@ -194,6 +198,30 @@ async fn missing_group(ask: &Ask, object: &Object) -> Result<Option<Object>, Ref
     let Object::Delegation(Delegation { segment_group: name, .. }) = object else { return Ok(None) };
     let is_missing = stored(ask, Kind::SegmentGroup, name).await?.is_none();
     Ok(is_missing.then(|| Object::SegmentGroup(SegmentGroup { name: name.clone(), ..SegmentGroup::default() })))
+}
+
+/// The web applications that use an application's only host or port, with that written out because it gets another.
+fn pinned_web_applications(visitor: &Visitor, object: &Object) -> Vec<Object> {
+    let (Object::Segment(segment), None) = (object, &visitor.scope) else { return Vec::new() };
+    let state = visitor.ask.context.cluster.state();
+    let id = state.find::<Segment>(IndexKey::name(&segment.name)).map(|row| row.id());
+    let has_one_port = matches!(&segment.tcp[..], [only] if !only.contains('-'));
+    let has_one_host = segment.hosts.len() + segment.networks.len() == 1;
+    let pinned = |row: WebApplication| {
+        let endpoint = row.endpoint(&state).ok()?;
+        let mut spec = row.spec.clone();
+        if !has_one_port {
+            spec.port = endpoint.port.into();
+        }
+        if !has_one_host && spec.host.is_empty() {
+            spec.host = endpoint.host.to_string();
+        }
+        (spec != row.spec).then(|| {
+            spec.segment.clone_from(&segment.name);
+            Object::WebApplication(Box::new(spec))
+        })
+    };
+    state.rows::<WebApplication>().filter(|row| Some(row.segment) == id).filter_map(pinned).collect()
 }
 
 /// The zones without which clients would not find an object's new hosts. A team lead's come with their delegation.

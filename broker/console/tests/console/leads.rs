@@ -100,7 +100,11 @@ async fn another_teams_application_looks_like_one_that_does_not_exist() {
     ] {
         let seen = async |name: &str| {
             let got = see(&server, &format!("/console/{}", path.replace("crm", name)), LEAD).await;
-            format!("{} {:?} {}", got.status, location(&got), got.text).replace(name, "NAME")
+            let text = match got.text.contains(r#"name="once""#) {
+                true => got.text.replace(&super::forms::value_of(&got.text, "once"), "KEY"),
+                false => got.text.clone(),
+            };
+            format!("{} {:?} {text}", got.status, location(&got)).replace(name, "NAME")
         };
         assert_eq!(seen("crm").await, seen("xyz").await, "{path}");
     }

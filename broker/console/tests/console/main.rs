@@ -6,6 +6,7 @@ mod input;
 mod leads;
 mod lists;
 mod names;
+mod results;
 mod reviews;
 
 use axum::http::{StatusCode, header};

@@ -1,7 +1,7 @@
 //! Name resolution: which names exist for which caller.
 //!
-//! **Invariant:** a denied name, a name without a segment and a name without a connector get the same bytes at the same
-//! time.
+//! **Invariant:** a denied name and a name without a segment get the same bytes at the same time. Only a caller who may use
+//! a name learns that it has no connector.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv6Addr;
@@ -13,7 +13,7 @@ use selvedge_broker_core::overload::Work;
 use selvedge_domain::command::AssignAddress;
 use selvedge_domain::name::Host;
 use selvedge_domain::policy::Principal;
-use selvedge_domain::rows::{Address, PortRange, Segment, Transport};
+use selvedge_domain::rows::{Address, Device, PortRange, Segment, Transport};
 use selvedge_domain::segment::Endpoint;
 use selvedge_domain::state::IndexKey;
 use selvedge_domain::{Body, Id, State};
@@ -48,7 +48,14 @@ pub(crate) async fn resolve(edge: Arc<Edge>, end: Arc<End>, ask: Resolve) {
     let caller = caller.filter(|_| is_within).map(|caller| edge.asker(caller, Host::parse(&host)));
     await_report(&edge, &end, Host::parse(&host).ok().filter(|_| is_within)).await;
     let mut answer = ResolveAnswer { request: ask.request, busy: !is_within, ..ResolveAnswer::default() };
-    let mut found = caller.as_ref().and_then(|caller| Some((address(&edge, caller, &host, ask.wants_number)?, caller)));
+    let mut found = match caller.as_ref().map(|caller| (address(&edge, caller, &host, ask.wants_number), caller)) {
+        Some((Lookup::Found(address, port, groups), caller)) => Some(((address, port, groups), caller)),
+        Some((Lookup::Unavailable, _)) => {
+            answer.unavailable = true;
+            None
+        }
+        Some((Lookup::NoSuchName, _)) | None => None,
+    };
     if let (None, Some(asker)) = (&found, &caller)
         && needs_lease(&edge, Some(asker), Host::parse(&host))
     {
@@ -138,16 +145,27 @@ async fn number(edge: &Edge, caller: &Caller, host: &str) -> Option<u32> {
     find().map(|row| row.number)
 }
 
-/// The address of a name, the first TCP port that the caller may use there, and the connector groups that serve it.
-fn address(edge: &Arc<Edge>, caller: &Caller, host: &str, wants_number: bool) -> Option<(Vec<u8>, u32, Vec<Id>)> {
+/// What a name is for a caller.
+enum Lookup {
+    /// Its address, the first TCP port that the caller may use there, and the connector groups that serve it.
+    Found(Vec<u8>, u32, Vec<Id>),
+    /// The caller may use it, but no connector serves it.
+    Unavailable,
+    /// It is denied or unknown.
+    NoSuchName,
+}
+
+fn address(edge: &Arc<Edge>, caller: &Caller, host: &str, wants_number: bool) -> Lookup {
     let state = edge.ground.state();
-    let host = Host::parse(host).ok()?;
-    let Host::Name(name) = &host else { return None };
-    caller.check(&state, edge.ground.now_ms()).ok()?;
-    let reach = match edge.ground.lease_open() {
-        true => reach(edge, &state, caller, &host),
-        false => Some(reach_offline(edge, &state, caller, &host)).filter(|it| !it.allowed.is_empty())?,
+    let Ok(host) = Host::parse(host) else { return Lookup::NoSuchName };
+    let (Host::Name(name), Ok(())) = (&host, caller.check(&state, edge.ground.now_ms())) else {
+        return Lookup::NoSuchName;
     };
+    let has_lease = edge.ground.lease_open();
+    let reach = if has_lease { reach(edge, &state, caller, &host) } else { reach_offline(edge, &state, caller, &host) };
+    if !has_lease && reach.allowed.is_empty() {
+        return Lookup::NoSuchName;
+    }
     let groups: Vec<Id> = reach.segments().flat_map(|segment| segment.connector_groups.clone()).collect();
     let healthy = edge.routing.any_healthy(&state, &groups);
     let indexes = edge.decider.indexes(&state);
@@ -164,11 +182,11 @@ fn address(edge: &Arc<Edge>, caller: &Caller, host: &str, wants_number: bool) ->
     }
     // "No such name" would send the user to the public address.
     if !healthy && !reach.segments().any(|segment| segment.internet) {
-        return None;
+        return if groups.is_empty() { Lookup::NoSuchName } else { Lookup::Unavailable };
     }
     let cluster = state.cluster().map(|row| row.cluster_id).unwrap_or_default();
     let tcp = reach.allowed.iter().find(|(range, _)| range.transport() == Transport::Tcp);
-    Some((synthetic(&cluster, name).octets().to_vec(), tcp.map_or(0, |(range, _)| range.first), groups))
+    Lookup::Found(synthetic(&cluster, name).octets().to_vec(), tcp.map_or(0, |(range, _)| range.first), groups)
 }
 
 /// Records a lookup like a connection to the segment's first port: a phone, or a workload behind a gateway, gets no further.
@@ -335,6 +353,9 @@ fn why(edge: &Edge, end: &End, ask: &Why) -> String {
     if caller.check(&state, edge.ground.now_ms()).is_err() {
         return "sign in again (`selvedge client login`): the sign-in or the device is no longer valid".into();
     }
+    if caller.device.is_some_and(|device| awaits_approval(&state, device)) {
+        return selvedge_domain::words::AWAITS_APPROVAL.into();
+    }
     if !edge.ground.lease_open() {
         let allowed = Host::parse(&ask.host).map(|host| reach_offline(edge, &state, caller, &host).allowed);
         let ports = BTreeSet::from_iter(allowed.iter().flatten().map(|(it, _)| (it.transport, it.first, it.last)));
@@ -374,6 +395,11 @@ fn why(edge: &Edge, end: &End, ask: &Why) -> String {
     } else {
         "you may use it, but no connector can reach it now".into()
     }
+}
+
+/// Returns true for a device that has no access until an administrator approves it.
+pub(crate) fn awaits_approval(state: &State, device: Id) -> bool {
+    state.by_id::<Device>(device).is_some_and(|device| device.unapproved)
 }
 
 const MISSING: &str = "a policy allows this name, but it does not exist: the connectors cannot resolve it";

@@ -19,6 +19,7 @@ use tokio::sync::Mutex;
 use crate::Edge;
 use crate::names::exit;
 use crate::names::reachable::{self, Reachable};
+use crate::names::resolve::awaits_approval;
 use crate::registry::ends::End;
 use crate::roles::phones;
 
@@ -111,7 +112,9 @@ fn determine(edge: &Edge, end: &End) -> (Out, Version) {
         let (exits, exits_until_ms) = exit::usable(edge, end, state);
         let has_internet = !internet.is_empty() || edge.decider.indexes(state).segments.exits().next().is_some();
         let sign_in_hosts = if has_internet { phones::sign_in_hosts(state, &edge.public_url) } else { Vec::new() };
-        let zones = Zones { zones, names, pass, wildcards, networks, search, internet, exits, sign_in_hosts };
+        let awaits_approval = awaits_approval(state, end.subject);
+        let zones =
+            Zones { zones, names, pass, wildcards, networks, search, internet, exits, sign_in_hosts, awaits_approval };
         (Out::Zones(zones), until_ms.min(exits_until_ms))
     };
     let mut bytes = Vec::new();
@@ -120,7 +123,7 @@ fn determine(edge: &Edge, end: &End) -> (Out, Version) {
 }
 
 fn inputs(edge: &Edge, end: &End, state: &State) -> Inputs {
-    let own = sha256(&[&own_row(state, end), &own_ties(state, end)]);
+    let own = sha256(&[&own_row(state, end), &own_ties(state, end), &[u8::from(awaits_approval(state, end.subject))]]);
     (policy::revision(state), own, own_posture(state, end, edge.ground.now_ms()))
 }
 

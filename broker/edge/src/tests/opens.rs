@@ -58,11 +58,13 @@ async fn names_exist_only_for_those_who_may_use_them() {
             .await
     };
     let without_connector = ask(&mut client, "crm.internal").await;
-    assert!(without_connector.address.is_empty());
+    assert!(without_connector.address.is_empty() && without_connector.unavailable);
+    let unknown = selvedge_proto::control::ResolveAnswer { unavailable: false, ..without_connector };
+    assert_eq!(ask(&mut client, "hr.internal").await, unknown, "an outage reveals a denied name");
     let _dialed = with_connector(&broker, Manner::echoes()).await;
     assert_eq!(ask(&mut client, "crm.internal").await.address.len(), 16);
-    assert_eq!(ask(&mut client, "hr.internal").await, without_connector);
-    assert_eq!(ask(&mut client, "nowhere.internal").await, without_connector);
+    assert_eq!(ask(&mut client, "hr.internal").await, unknown);
+    assert_eq!(ask(&mut client, "nowhere.internal").await, unknown);
     wait_for(|| broker.records().iter().any(|r| matches!(r, Record::NameUnknown(u) if u.host == "nowhere.internal")))
         .await;
 }

@@ -240,6 +240,12 @@ async fn every_request(State(context): State<Arc<Context>>, request: Request, ne
     } else if let Ok(_place) = context.limits.requests.clone().try_acquire_owned() {
         match tokio::time::timeout(REQUEST_TIMEOUT, next.run(request)).await {
             Ok(response) => response,
+            Err(_) if method.is_safe() => shape(Problem::new(
+                StatusCode::GATEWAY_TIMEOUT,
+                "timeout",
+                "no response in time",
+                "the request timed out",
+            )),
             Err(_) => {
                 let outcome = Some("unknown");
                 let title = "the change may have been applied, or may still be";

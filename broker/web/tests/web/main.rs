@@ -27,6 +27,7 @@ mod roles;
 mod sync;
 mod unworkable;
 mod update_routes;
+mod verdicts;
 
 use std::convert::Infallible;
 

@@ -4,9 +4,10 @@ use std::process::ExitCode;
 
 use selvedge_api::Verbatim;
 use selvedge_api::audit::AuditLine;
-use selvedge_api::explain::{AccessStep, CandidateView, Explained, PathView, TalkExplained};
+use selvedge_api::explain::{AccessStep, CandidateView, Explained, PathView, StepKind, TalkExplained};
 use selvedge_api::machines::DeviceView;
 use selvedge_api::record::Record;
+use selvedge_domain::policy::Circumstance;
 use selvedge_domain::policy::{PolicyOutcome, Reason};
 use selvedge_domain::segment::Fate;
 
@@ -71,7 +72,10 @@ impl Asked {
         query.extend(self.anonymous.clone().map(|application| ("anonymous", application)));
         match self.target.as_ref().or(self.host.as_ref()) {
             Some(text) => {
-                let (host, port) = target::endpoint(client, text, self.port, &self.transport).await?;
+                let account = selvedge_domain::words::account_in(text);
+                let place = account.and_then(|account| text.strip_prefix(account)?.strip_prefix('@')).unwrap_or(text);
+                let (host, port) = target::endpoint(client, place, self.port, &self.transport).await?;
+                query.extend(account.map(|account| ("account", account.to_owned())));
                 query.extend([("host", host), ("port", port.to_string())]);
             }
             None => query.extend(self.port.map(|port| ("port", port.to_string()))),
@@ -84,11 +88,12 @@ const EXPLAIN_EXAMPLES: &str = "\
 Examples:
   selvedge explain --user ann@example.com https://crm.internal
   selvedge explain --user ann@example.com crm --at 2030-03-31
+  selvedge explain --user ann@example.com root@db1.internal:22
   selvedge explain --software billing --to postgres --port 5432
   selvedge explain --id DENIAL
   selvedge explain --id SESSION --then
 
-Exits with 0 if policy allows access, even if another step fails, and 1 if it is denied.";
+Exits with 0 if policy allows access in some circumstances, even if another step fails, and 1 if it is denied in all.";
 
 /// Explain why access is allowed or denied; exits with 0 if allowed, 1 if denied, 2 on errors.
 #[derive(Debug, clap::Args)]
@@ -150,12 +155,7 @@ async fn explain_at(args: Explain, global: &Global) -> anyhow::Result<ExitCode> 
         }
         say(&explained)?;
         if let Some(at) = &args.as_of.at {
-            output::line(format_args!(
-                "time        {}; addresses, countries and platforms were not checked",
-                output::clean(at)
-            ))?;
-        } else if explained.explanation.allowed && args.id.is_none() && !explained.connected {
-            output::line("this assumes a new sign-in; their address, country and platform were not checked")?;
+            output::line(format_args!("time        {}", output::clean(at)))?;
         }
     }
     Ok(if explained.explanation.allowed { ExitCode::SUCCESS } else { ExitCode::from(NO) })
@@ -251,7 +251,10 @@ fn say_recorded(recorded: &AuditLine, then: bool) -> anyhow::Result<()> {
 /// The verdict, what stands in the way although policy allows access, and each step.
 fn summary(explained: &Explained) -> String {
     let Explained { explanation: why, steps, .. } = explained;
-    let mut lines = vec![format!("{}: {}", if why.allowed { "allowed" } else { "denied" }, why.message)];
+    let mut lines = vec![match explained.depends_on.is_empty() {
+        true => format!("{}: {}", if why.allowed { "allowed" } else { "denied" }, why.message),
+        false => format!("depends on {}", Circumstance::in_words(&explained.depends_on)),
+    }];
     if why.allowed && !explained.logged_in {
         lines.push("but the user is not signed in on any device".to_owned());
     } else if why.allowed && explained.obstacle.is_none() && steps.iter().any(AccessStep::has_failed) {
@@ -262,7 +265,7 @@ fn summary(explained: &Explained) -> String {
     for step in steps {
         lines.push(format!("{:<9}{:<13}{}", step.status, step.label().to_lowercase(), step.text));
         // The other steps' details follow in full.
-        if step.kind.known() == Some(&selvedge_api::explain::StepKind::Path) {
+        if step.is(StepKind::Path) || (step.is(StepKind::Policy) && !explained.depends_on.is_empty()) {
             lines.extend(step.details.iter().map(|detail| format!("{:22}{detail}", "")));
         }
         lines.extend(step.next.iter().map(|next| format!("{:22}next: {next}", "")));
@@ -326,7 +329,9 @@ fn say(explained: &Explained) -> anyhow::Result<()> {
             (PolicyOutcome::Applies, _) if is_barred => "would apply".to_owned(),
             (PolicyOutcome::Applies, _) => "applies".to_owned(),
             (PolicyOutcome::DoesNotApply, None) => "does not apply".to_owned(),
-            (PolicyOutcome::DoesNotApply, Some(unmet)) => format!("not met: {} `{}`", unmet.part, unmet.text),
+            (PolicyOutcome::DoesNotApply, Some(unmet)) => {
+                format!("not met: {}", unmet.in_words().unwrap_or_else(|| format!("{} `{}`", unmet.part, unmet.text)))
+            }
             (PolicyOutcome::Failed, None) => "failed to evaluate, so access is denied".to_owned(),
             (PolicyOutcome::Failed, Some(unmet)) => {
                 let error = unmet.error.as_deref().unwrap_or("no reason given");

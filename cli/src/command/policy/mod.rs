@@ -14,6 +14,7 @@ pub mod revision;
 pub(super) mod simulate;
 pub mod suggest;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -21,6 +22,7 @@ use selvedge_api::Verbatim;
 use selvedge_api::explain::{WhatCan, WhoCan};
 use selvedge_api::machines::DeviceView;
 use selvedge_api::usage::{PolicyUsage, PolicyUseView, Since};
+use selvedge_domain::policy::Circumstance;
 use selvedge_domain::policy::SCHEMA;
 use selvedge_domain::spec::Kind;
 
@@ -101,7 +103,7 @@ pub enum Policy {
         /// The name is that of a workload
         #[arg(long)]
         workload: bool,
-        /// Name or ID of the user's device (default: the only one on which the user is signed in)
+        /// Name or ID of the user's device (default: any on which the user is signed in)
         #[arg(long, conflicts_with = "workload")]
         device: Option<String>,
         #[command(flatten)]
@@ -131,14 +133,11 @@ pub(crate) async fn run(command: Policy, global: &Global) -> anyhow::Result<Exit
             let mut query = vec![("host", host), ("port", port.to_string()), ("transport", transport)];
             query.extend(exit.map(|group| ("exit", group)));
             let answer: Verbatim<WhoCan> = client.read("/api/v1/reach/who", &query).await?;
-            match answer.principals.iter().any(|it| !it.accounts.is_empty()) {
-                true => output::list(&answer, &["name", "directory", "id", "accounts"], |it| {
-                    output::cells![it.name, it.directory, it.id, it.accounts]
-                })?,
-                false => output::list(&answer, &["name", "directory", "id"], |it| {
-                    output::cells![it.name, it.directory, it.id]
-                })?,
-            }
+            let columns = OptionalColumns::of(answer.principals.iter().map(|row| (&row.accounts, &row.depends_on)));
+            output::list(&answer, &columns.after(&["name", "directory", "id"]), |row| {
+                [output::cells![row.name, row.directory, row.id], columns.cells(&row.accounts, &row.depends_on)]
+                    .concat()
+            })?;
             if !output::is_json() && answer.count > answer.principals.len() {
                 output::line(format_args!("and {} more", answer.count - answer.principals.len()))?;
             }
@@ -150,17 +149,42 @@ pub(crate) async fn run(command: Policy, global: &Global) -> anyhow::Result<Exit
             }
             let answer: Verbatim<WhatCan> =
                 super::client(global)?.looking_at(&as_of).read("/api/v1/reach/what", &query).await?;
-            match answer.applications.iter().any(|it| !it.accounts.is_empty()) {
-                true => output::list(&answer, &["application", "hosts", "ports", "accounts"], |it| {
-                    output::cells![it.segment, it.hosts, it.ports, it.accounts]
-                })?,
-                false => output::list(&answer, &["application", "hosts", "ports"], |it| {
-                    output::cells![it.segment, it.hosts, it.ports]
-                })?,
-            }
+            let columns = OptionalColumns::of(answer.applications.iter().map(|row| (&row.accounts, &row.depends_on)));
+            output::list(&answer, &columns.after(&["application", "hosts", "ports"]), |row| {
+                [output::cells![row.segment, row.hosts, row.ports], columns.cells(&row.accounts, &row.depends_on)]
+                    .concat()
+            })?;
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// The columns of `who-can` and `what-can` that are shown only if a row needs them.
+struct OptionalColumns {
+    has_accounts: bool,
+    has_conditions: bool,
+}
+
+impl OptionalColumns {
+    fn of<'a>(mut rows: impl Iterator<Item = (&'a Vec<String>, &'a BTreeSet<Circumstance>)> + Clone) -> Self {
+        Self {
+            has_accounts: rows.clone().any(|(accounts, _)| !accounts.is_empty()),
+            has_conditions: rows.any(|(_, depends_on)| !depends_on.is_empty()),
+        }
+    }
+
+    fn after(&self, headers: &[&'static str]) -> Vec<&'static str> {
+        let optional = [self.has_accounts.then_some("accounts"), self.has_conditions.then_some("depends on")];
+        headers.iter().copied().chain(optional.into_iter().flatten()).collect()
+    }
+
+    fn cells(&self, accounts: &[String], depends_on: &BTreeSet<Circumstance>) -> Vec<String> {
+        let accounts = self.has_accounts.then(|| output::cell(&accounts.to_vec()));
+        accounts
+            .into_iter()
+            .chain(self.has_conditions.then(|| output::cell(&Circumstance::in_words(depends_on))))
+            .collect()
+    }
 }
 
 async fn usage(since: u64, global: &Global) -> anyhow::Result<()> {

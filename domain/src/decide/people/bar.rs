@@ -3,6 +3,7 @@
 //! **Invariant:** only an administrator lifts a bar: not a directory that deletes and pushes the user again.
 //! **Invariant:** nobody enables an administrator who outranks them, or a user or device that somebody who outranks them has disabled.
 
+use crate::RejectedCode;
 use crate::command::{ActorKind, Disable, Disabled, Rejected, SetEndDate};
 use crate::credential::CredentialKind;
 use crate::decide::policy::approval;
@@ -87,6 +88,16 @@ fn enable_user(draft: &mut Draft, id: Id) -> Result<(), Rejected> {
         None => vec![draft.state.by_id::<Bar>(id).ok_or_else(|| not_found("user", id))?],
     };
     bars.retain(|bar| !bar.is_only_date);
+    if let Some(user) =
+        user.clone().filter(|user| !user.disabled && bars.is_empty()).map(|user| user.at(draft.now_ms()))
+    {
+        let conflict = |why: &str| Rejected::new(RejectedCode::Conflict, format!("`{}` {why}", user.user_name));
+        if user.expired {
+            return Err(conflict("has expired, and is not disabled: change the end date with `selvedge user expire`"));
+        } else if !user.active {
+            return Err(conflict("is disabled by their directory: activate them there"));
+        }
+    }
     let mut roles: Vec<AdminRole> = bars.iter().map(Bar::disabled_by).collect();
     let user = user.filter(|user| user.disabled);
     roles.extend(user.iter().flat_map(|user| draft.state.roles_of(user).chain([user.disabled_by()])));

@@ -56,6 +56,11 @@ impl State {
         self.departed_maker(CredentialKind::AdminToken, token.maker)
     }
 
+    /// Returns true if the cluster has an owner, and would have none without these users and their tokens.
+    pub fn are_last_owners(&self, users: &[Id]) -> bool {
+        !has_owner_besides(self, users) && has_owner(self)
+    }
+
     /// Returns true if nobody else could enable a disabled owner, so that any helpdesk could leave the cluster without one for good.
     pub(crate) fn is_only_owner(&self, maker: &Maker) -> bool {
         self.by_id::<Account>(maker.id).is_some_and(|account| account.is_owner)
@@ -165,13 +170,19 @@ fn extends_role(state: &State, old: &User, new: &User) -> bool {
 }
 
 fn has_owner(state: &State) -> bool {
+    has_owner_besides(state, &[])
+}
+
+fn has_owner_besides(state: &State, users: &[Id]) -> bool {
     let is_unlimited = |token: Token| {
         token.role() == AdminRole::Owner
             && state.is_valid(&token)
+            && !state.makers(token.maker.clone()).any(|maker| users.contains(&maker.id))
             && state.departed_maker(CredentialKind::AdminToken, token.maker).is_none()
     };
     let can_sign_in = |account: Account| {
         account.is_owner
+            && !users.contains(&account.id())
             && (account.has_password || !account.passkeys.is_empty())
             && state.by_id::<User>(account.id()).is_some_and(|user| user.is_enabled())
     };

@@ -6,12 +6,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use prost::Message as _;
+
 use super::peers::Question;
 use super::{Cause, Certainty, Direction, Effect, Target, at_each_date};
 use crate::policy::accounts::{self, Account};
 use crate::policy::entitlement::{can_vary, claims_vary_for_workloads, settled};
-use crate::policy::evaluate::{Subject, judged};
+use crate::policy::entity::EntityKind;
+use crate::policy::evaluate::judged;
 use crate::policy::index::{Loaded, Scope, bound, reads_name};
+use crate::policy::subject::Subject;
 use crate::policy::template::{Tags, conjuncts};
 use crate::policy::{Context, Fact, Principal, Reason, Request, SAME_SERVER, Verdict, profiles};
 use crate::rows::{Posture, Reference, Segment, User, WebApplication};
@@ -23,7 +27,27 @@ use crate::{Id, State};
 pub(super) type Settled = BTreeMap<(usize, Id, bool, bool), Arc<Loaded>>;
 
 /// The conditions that remain of each policy, by its name.
-type Conditions = BTreeMap<String, BTreeSet<String>>;
+type Conditions = BTreeMap<String, BTreeSet<Condition>>;
+
+/// Something that must hold for a policy to apply. Equal conditions hold in the same circumstances.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Condition {
+    /// A part of a clause, with what it reads of the principal.
+    Clause {
+        is_exception: bool,
+        expression: String,
+        attributes: Vec<(String, Vec<String>)>,
+        group_aliases: Vec<String>,
+        disabled_groups: Vec<(Id, String)>,
+        name: Option<String>,
+    },
+    /// The encoded requirements of a posture check; none if it does not exist.
+    Posture(Option<Vec<u8>>),
+    /// The name resolves into one of these networks or servers.
+    Resolves(Vec<String>),
+    /// The stored form of a policy that cannot be read.
+    Unreadable(String),
+}
 
 #[derive(Default)]
 struct Access {
@@ -35,7 +59,8 @@ struct Access {
     is_unconditional: bool,
     groups: BTreeSet<Id>,
     connector_groups: BTreeSet<Id>,
-    open_paths: BTreeSet<String>,
+    /// Encoded.
+    open_paths: BTreeSet<Vec<u8>>,
     /// The account in question.
     account: Option<Account>,
     /// Those that its permits list.
@@ -45,7 +70,7 @@ struct Access {
 pub(super) fn compare(question: &Question<'_>, principal: Principal, settled: &mut Settled) -> Vec<Effect> {
     let users = question.sides.iter().filter_map(|it| it.state.by_id::<User>(principal.id()));
     let of_user = users.flat_map(|it| it.membership_ends.into_iter().map(|end| end.expires_ms).chain([it.expires_ms]));
-    let is_another = |scope: &Scope| matches!(scope, Scope::Entity(id, "User" | "Workload") if *id != principal.id());
+    let is_another = |scope: &Scope| matches!(scope, Scope::Entity(id, EntityKind::User | EntityKind::Workload) if *id != principal.id());
     let dated =
         question.policies.values().filter(|it| it.row.expires_ms != 0 && !it.principals().iter().all(is_another));
     let end_dates = of_user.chain(dated.map(|it| it.row.expires_ms));
@@ -70,7 +95,7 @@ pub(super) fn compare(question: &Question<'_>, principal: Principal, settled: &m
 fn excess(question: &Question<'_>, direction: Direction, one: &Access, other: &Access) -> Option<Effect> {
     let application = one.application.as_ref().filter(|_| !one.permits.is_empty())?;
     let uncovered = |these: &Conditions, by: &Conditions| {
-        let is_covered = |own: &BTreeSet<String>| by.values().any(|it| it.is_subset(own));
+        let is_covered = |own: &BTreeSet<Condition>| by.values().any(|it| it.is_subset(own));
         BTreeSet::from_iter(these.iter().filter(|(_, own)| !is_covered(own)).map(|(name, _)| name.clone()))
     };
     let mut cause =
@@ -114,18 +139,19 @@ fn access(question: &Question<'_>, at: usize, principal: Principal, context: Con
     let side = question.sides[at];
     let (state, segments) = (side.state, &side.segments);
     let Ok(subject) = Subject::standing(state, principal, &context) else { return Access::default() };
-    let subject = subject.with_tags(state, &context, Some(&question.attributes));
+    let subject = subject.with_tags(state, &context, Some(&question.distinctions.attributes));
     let mut open_paths = BTreeSet::new();
     if let Principal::Anonymous(id) = principal {
         let row = state.by_id::<WebApplication>(id).filter(|it| it.endpoint(state).as_ref() == Ok(&question.endpoint));
-        open_paths.extend(row.into_iter().flat_map(|it| it.spec.open_paths).map(|it| format!("{it:?}")));
+        open_paths.extend(row.into_iter().flat_map(|it| it.spec.open_paths).map(|path| path.encode_to_vec()));
         if open_paths.is_empty() {
             return Access::default();
         }
     }
     let user = state.by_id::<User>(principal.id());
     let has_claims = user.is_some_and(|user| question.claims_vary(state, &user, &subject.tags));
-    let claims_vary = |it: &Loaded| has_claims || (subject.kind == "Workload" && claims_vary_for_workloads(it));
+    let claims_vary =
+        |it: &Loaded| has_claims || (subject.kind == EntityKind::Workload && claims_vary_for_workloads(it));
 
     let request = Request { principal, endpoint: question.endpoint.clone(), context };
     let mut at_any_address = request.clone();
@@ -188,7 +214,7 @@ fn conditions(
     subject: &Subject,
     verdict: &Verdict,
     claims_vary: bool,
-) -> BTreeSet<String> {
+) -> BTreeSet<Condition> {
     let has = |segment: &Matched, id: &Id| segment.segment == *id || segment.groups.contains(id);
     let is_own =
         |id: &Id| subject.id == *id || subject.groups.contains(id) || verdict.matched.iter().any(|it| has(it, id));
@@ -198,9 +224,11 @@ fn conditions(
         let wider = verdict.covering.iter().filter(|it| ids().any(|id| has(it, id))).map(|it| &it.by);
         let is_namesake =
             ids().any(|id| is_own(id) || subject.predecessors.contains(id) || subject.former_groups.contains(id));
-        format!("{} {is_namesake} {:?}", reference.id.as_ref().is_some_and(is_own), Vec::from_iter(wider))
+        serde_json::json!([reference.id.as_ref().is_some_and(is_own), is_namesake, Vec::from_iter(wider)]).to_string()
     };
-    let Ok(json) = bound(&policy.row, relation) else { return [policy.row.template.clone()].into() };
+    let Ok(json) = bound(&policy.row, relation) else {
+        return [Condition::Unreadable(policy.row.template.clone())].into();
+    };
     let mut found = BTreeSet::new();
     for clause in json["conditions"].as_array().into_iter().flatten() {
         let parts = if clause["kind"] == "when" { conjuncts(&clause["body"]) } else { vec![&clause["body"]] };
@@ -208,20 +236,30 @@ fn conditions(
             let mut tags = Tags::default();
             tags.scan(part);
             let is_read = |(name, _): &(&String, _)| tags.attributes.iter().any(|it| it.eq_ignore_ascii_case(name));
-            let values = Vec::from_iter(subject.tags.iter().filter(is_read));
-            let aliases = (!values.is_empty()).then_some((&subject.group_aliases, &subject.disabled_groups));
-            let name = reads_name(part).then_some(&subject.name);
-            found.insert(format!("{} {part} {values:?} {aliases:?} {name:?}", clause["kind"]));
+            let attributes = subject.tags.iter().filter(is_read).map(|(name, values)| (name.clone(), values.clone()));
+            let attributes = Vec::from_iter(attributes);
+            let (group_aliases, disabled_groups) = match attributes.is_empty() {
+                true => (Vec::new(), Vec::new()),
+                false => (subject.group_aliases.clone(), subject.disabled_groups.clone()),
+            };
+            found.insert(Condition::Clause {
+                is_exception: clause["kind"] == "unless",
+                expression: part.to_string(),
+                attributes,
+                group_aliases,
+                disabled_groups,
+                name: reads_name(part).then(|| subject.name.clone()),
+            });
         }
     }
-    let profile = |name: String| format!("{:?}", state.find::<Posture>(IndexKey::name(&name)).map(|it| it.profile));
-    found.extend(profiles(&policy.row).into_iter().map(profile));
+    let profile = |name: String| state.find::<Posture>(IndexKey::name(&name)).map(|row| row.profile.encode_to_vec());
+    found.extend(profiles(&policy.row).into_iter().map(profile).map(Condition::Posture));
     // A network or an alias covers a name only if that resolves there.
     let names = |segment: &Matched| policy.row.references.iter().filter_map(|it| it.id).any(|id| has(segment, &id));
     if !verdict.matched.iter().any(names) {
-        let networks = Vec::from_iter(verdict.covering.iter().filter(|it| names(it)).map(|it| it.by.as_str()));
+        let networks = Vec::from_iter(verdict.covering.iter().filter(|it| names(it)).map(|it| it.by.clone()));
         if !networks.is_empty() && networks.iter().all(|by| by.contains('/') || *by == SAME_SERVER) {
-            found.insert(networks.join(" "));
+            found.insert(Condition::Resolves(networks));
         }
     }
     found

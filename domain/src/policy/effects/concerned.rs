@@ -1,14 +1,17 @@
 //! Finds the principals and endpoints that the differences between two states can concern. In doubt, it adds them.
 
+use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Cause, Certainty, Direction, Effect, IndexedState, Target};
 use crate::Id;
 use crate::name::Host;
 use crate::policy::entitlement::{port_edges, sample_hosts, segments_of};
+use crate::policy::entity::EntityKind;
 use crate::policy::index::{Loaded, Scope};
 use crate::policy::reach::members;
-use crate::policy::{Principal, changed_profiles, is_about_talk, might_be_reached, profiles};
+use crate::policy::subject::Subject;
+use crate::policy::{Principal, changed_profiles, is_about_talk, profiles};
 use crate::rows::{
     Account, Delegation, Directory, Group, Holder, Policy, PolicyMode, Row, Segment, Software, User, WebApplication,
     Workload,
@@ -19,7 +22,7 @@ use crate::state::{IndexKey, State, Table};
 type Sides<'a> = [&'a IndexedState<'a>; 2];
 
 /// Whose access to examine.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Audience {
     /// Everybody whom a permit may be about.
     pub is_everybody: bool,
@@ -29,8 +32,12 @@ pub(super) struct Audience {
 
 #[derive(Default)]
 pub(super) struct Concerned {
-    /// By application or application group; `None` stands for every application.
-    audiences: BTreeMap<Option<Id>, Audience>,
+    /// Indices into `stored`, by application or application group; `None` stands for every application.
+    audiences: BTreeMap<Option<Id>, BTreeSet<usize>>,
+    /// Each audience once, because one may have every user, and concern every application.
+    stored: Vec<Audience>,
+    /// Principals that have changed, by state and by each scope that permits can have for them.
+    changed_principals: BTreeMap<(usize, Scope), BTreeSet<Principal>>,
     /// The users whose roles may differ.
     pub users: BTreeSet<Id>,
     pub talk: BTreeSet<Effect>,
@@ -41,7 +48,7 @@ impl Concerned {
         let mut concerned = Self::default();
         let rules = |it: &IndexedState| it.state.cluster().map(|row| (row.version, row.held_before_epoch));
         if rules(sides[0]) != rules(sides[1]) {
-            concerned.audiences.insert(None, Audience::everybody());
+            concerned.add(None::<[Id; 0]>, Audience::everybody());
             concerned.users.extend(sides[1].state.rows::<User>().map(|user| user.id()));
         }
         concerned.add_policies(sides);
@@ -50,11 +57,20 @@ impl Concerned {
         concerned.add_groups(sides);
         concerned.add_heirs(sides);
         concerned.add_directories(sides);
+        for ((at, scope), principals) in std::mem::take(&mut concerned.changed_principals) {
+            let applications = sides[at].policies.applications_permitted_to(&[scope]);
+            concerned.add(applications, Audience { principals, ..Audience::default() });
+        }
         concerned
     }
 
+    /// The audiences that [`Self::endpoints`] names.
+    pub fn audiences<'a>(&'a self, indices: &'a BTreeSet<usize>) -> impl Iterator<Item = &'a Audience> {
+        indices.iter().map(|at| &self.stored[*at])
+    }
+
     /// One endpoint for each way in which applications overlap before and after, and those with open paths.
-    pub fn endpoints<'a>(&'a self, sides: Sides<'a>) -> impl Iterator<Item = (Endpoint, Audience)> + 'a {
+    pub fn endpoints<'a>(&'a self, sides: Sides<'a>) -> impl Iterator<Item = (Endpoint, BTreeSet<usize>)> + 'a {
         let having = move |host: &Host| BTreeSet::from_iter(sides.iter().flat_map(|it| it.segments.having(host)));
         let is_concerned = move |ids: &BTreeSet<Id>| {
             self.audiences.contains_key(&None) || ids.iter().any(|id| self.audiences.contains_key(&Some(*id)))
@@ -76,10 +92,9 @@ impl Concerned {
             sides.iter().flat_map(|it| open_applications(it.state).filter_map(|row| row.endpoint(it.state).ok()));
         let open = BTreeSet::from_iter(open.filter(|endpoint| is_concerned(&having(&endpoint.host))));
         open.into_iter().chain(samples.filter(is_new)).map(move |endpoint| {
-            let mut audience = Audience::default();
             let keys = having(&endpoint.host).into_iter().map(Some).chain([None]);
-            keys.filter_map(|key| self.audiences.get(&key)).for_each(|it| audience.add(it));
-            (endpoint, audience)
+            let audiences = keys.filter_map(|key| self.audiences.get(&key)).flatten().copied().collect();
+            (endpoint, audiences)
         })
     }
 
@@ -125,8 +140,8 @@ impl Concerned {
             match sides[at].state.by_id::<Policy>(id).filter(|it| it.mode() != PolicyMode::Simulate) {
                 Some(row) if is_about_talk(&row) => self.talk.extend(talk(row, at == 1)),
                 Some(row) => {
-                    let loaded = Loaded::new(row);
-                    self.add_policy(sides[at], id, &Audience::of(&loaded));
+                    let audience = self.store(Audience::of(&Loaded::new(row)));
+                    self.add_policy(sides[at], id, audience);
                 }
                 None => {}
             }
@@ -134,7 +149,7 @@ impl Concerned {
     }
 
     /// Adds an audience to the applications that a policy is about.
-    fn add_policy(&mut self, side: &IndexedState<'_>, policy: Id, audience: &Audience) {
+    fn add_policy(&mut self, side: &IndexedState<'_>, policy: Id, audience: usize) {
         let Some(loaded) = side.policies.by_id(policy) else { return };
         // Taking a network away also covers the names that resolve into it, and a name covers its addresses.
         let has_network = |ids: &Vec<Id>| {
@@ -142,12 +157,27 @@ impl Concerned {
             networks.iter().flat_map(|it| it.groups.iter().chain(&it.id)).any(|id| ids.contains(id))
         };
         let covers_more = |ids: &Vec<Id>| has_network(ids) || ids.iter().any(|id| side.segments.is_located(*id));
-        self.add(side.policies.limited_to(policy).filter(|ids| !(loaded.forbids() && covers_more(ids))), audience);
+        self.add_stored(
+            side.policies.limited_to(policy).filter(|ids| !(loaded.forbids() && covers_more(ids))),
+            audience,
+        );
     }
 
-    fn add(&mut self, applications: Option<impl IntoIterator<Item = Id>>, audience: &Audience) {
+    fn add(&mut self, applications: Option<impl IntoIterator<Item = Id>>, audience: Audience) {
+        let audience = self.store(audience);
+        self.add_stored(applications, audience);
+    }
+
+    fn add_stored(&mut self, applications: Option<impl IntoIterator<Item = Id>>, audience: usize) {
         let keys = applications.map_or_else(|| vec![None], |ids| ids.into_iter().map(Some).collect());
-        keys.into_iter().for_each(|key| self.audiences.entry(key).or_default().add(audience));
+        keys.into_iter().for_each(|key| _ = self.audiences.entry(key).or_default().insert(audience));
+    }
+
+    fn store(&mut self, audience: Audience) -> usize {
+        if self.stored.last() != Some(&audience) {
+            self.stored.push(audience);
+        }
+        self.stored.len() - 1
     }
 
     fn add_applications(&mut self, sides: Sides<'_>) {
@@ -165,7 +195,7 @@ impl Concerned {
             )
         };
         for id in differing(sides, meaning) {
-            self.add(Some([id]), &Audience::everybody());
+            self.add(Some([id]), Audience::everybody());
             // A policy may take its servers away, and with them the names that resolve there.
             let covers_more =
                 |row: &Segment| !row.networks.is_empty() || sides.iter().any(|side| side.segments.is_located(row.id()));
@@ -173,12 +203,12 @@ impl Concerned {
                 let naming =
                     sides.iter().flat_map(|it| it.state.policies_naming(row.groups.iter().copied().chain([id])));
                 for loaded in naming.map(Loaded::new).filter(Loaded::forbids) {
-                    self.add(None::<[Id; 0]>, &Audience::of(&loaded));
+                    self.add(None::<[Id; 0]>, Audience::of(&loaded));
                 }
             }
         }
         for (_, row) in changed::<WebApplication>(sides) {
-            self.add(Some([row.segment]), &Audience::only(Principal::Anonymous(row.id())));
+            self.add(Some([row.segment]), Audience::only(Principal::Anonymous(row.id())));
         }
     }
 
@@ -202,7 +232,9 @@ impl Concerned {
         }
         for (number, audience) in by_group {
             let id = sides.iter().find_map(|it| it.state.find_id(Table::Group, &IndexKey::Number(number)));
-            id.into_iter().for_each(|id| self.add_members(sides, id, &audience));
+            if let Some(id) = id {
+                self.add_members(sides, id, audience);
+            }
         }
         self.users.extend(differing(sides, |it: &Account| it.is_owner));
         for (at, delegation) in changed::<Delegation>(sides) {
@@ -213,13 +245,17 @@ impl Concerned {
     }
 
     fn add_principal(&mut self, sides: Sides<'_>, principal: Principal) {
-        for side in sides {
-            self.add(might_be_reached(side.state, &side.policies, principal), &Audience::only(principal));
+        for (at, side) in sides.into_iter().enumerate() {
+            let scopes = Subject::find(side.state, principal).into_iter().flat_map(|(subject, _)| subject.scopes());
+            for scope in scopes.filter(|scope| side.policies.has_scope(scope)) {
+                self.changed_principals.entry((at, scope)).or_default().insert(principal);
+            }
         }
     }
 
     /// Adds an audience to the applications whose policies can tell the members of a group from others.
-    fn add_members(&mut self, sides: Sides<'_>, group: Id, audience: &Audience) {
+    fn add_members(&mut self, sides: Sides<'_>, group: Id, audience: Audience) {
+        let audience = self.store(audience);
         for side in sides {
             let by_name =
                 side.policies.reads_group_names().then(|| side.policies.all().filter(|it| !it.attributes().is_empty()));
@@ -238,7 +274,7 @@ impl Concerned {
     fn add_groups(&mut self, sides: Sides<'_>) {
         let apart_from_members = |it: &Group| Group { users: Vec::new(), version: 0, modified_ms: 0, ..it.clone() };
         for id in differing(sides, apart_from_members) {
-            self.add_members(sides, id, &Audience { groups: [id].into(), ..Audience::default() });
+            self.add_members(sides, id, Audience { groups: [id].into(), ..Audience::default() });
             self.users.extend(sides.iter().flat_map(|it| members(it.state, id)));
         }
         // A list also takes access away from namesakes, and from the heirs of deleted members.
@@ -249,7 +285,7 @@ impl Concerned {
             };
             let changed = &entries(sides[0].state) ^ &entries(sides[1].state);
             let principals = changed.into_iter().map(|(user, _)| Principal::User(user)).collect();
-            self.add_members(sides, id, &Audience { principals, ..Audience::default() });
+            self.add_members(sides, id, Audience { principals, ..Audience::default() });
         }
     }
 
@@ -267,7 +303,7 @@ impl Concerned {
                 match principal_of(state, *id) {
                     Some(principal) => self.add_principal(sides, principal),
                     None if state.group_head(*id).is_some() => {
-                        self.add_members(sides, *id, &Audience { groups: [*id].into(), ..Audience::default() });
+                        self.add_members(sides, *id, Audience { groups: [*id].into(), ..Audience::default() });
                     }
                     None => {}
                 }
@@ -284,7 +320,8 @@ impl Concerned {
         };
         if sources(sides[0]) != sources(sides[1]) {
             for loaded in sides[1].policies.all().filter(|it| !it.attributes().is_empty()) {
-                self.add_policy(sides[1], loaded.row.id(), &Audience::of(loaded));
+                let audience = self.store(Audience::of(loaded));
+                self.add_policy(sides[1], loaded.row.id(), audience);
             }
         }
     }
@@ -297,20 +334,25 @@ impl Audience {
         for scope in policy.principals() {
             match scope {
                 // It also applies to the heirs of the group and of a list's members.
-                Scope::Entity(_, "Group") if policy.forbids() => audience.is_everybody = true,
-                Scope::Entity(id, "Group") => _ = audience.groups.insert(*id),
-                Scope::Entity(id, "User") => _ = audience.principals.insert(Principal::User(*id)),
-                Scope::Entity(id, "Workload") => _ = audience.principals.insert(Principal::Workload(*id)),
+                Scope::Entity(_, EntityKind::Group) if policy.forbids() => audience.is_everybody = true,
+                Scope::Entity(id, EntityKind::Group) => _ = audience.groups.insert(*id),
+                Scope::Entity(id, EntityKind::User) => _ = audience.principals.insert(Principal::User(*id)),
+                Scope::Entity(id, EntityKind::Workload) => _ = audience.principals.insert(Principal::Workload(*id)),
                 _ => audience.is_everybody = true,
             }
         }
         audience
     }
 
-    pub fn add(&mut self, other: &Self) {
-        self.is_everybody |= other.is_everybody;
-        self.groups.extend(&other.groups);
-        self.principals.extend(&other.principals);
+    pub fn union(all: impl Iterator<Item = impl Borrow<Self>>) -> Self {
+        let mut union = Self::default();
+        for one in all {
+            let Self { is_everybody, groups, principals } = one.borrow();
+            union.is_everybody |= is_everybody;
+            union.groups.extend(groups);
+            union.principals.extend(principals);
+        }
+        union
     }
 
     fn everybody() -> Self {
@@ -346,7 +388,7 @@ fn talk(policy: Policy, is_later: bool) -> Option<Effect> {
 }
 
 /// The rows that only one of the states has, each with the index of that state.
-fn changed<R: Row>(sides: Sides<'_>) -> Vec<(usize, R)> {
+pub(super) fn changed<R: Row>(sides: Sides<'_>) -> Vec<(usize, R)> {
     let tables = sides.map(|it| it.state.snapshot_of(R::TABLE));
     (0..2).flat_map(|at| tables[at].rows_not_in(&tables[1 - at]).into_iter().map(move |row| (at, row))).collect()
 }

@@ -8,12 +8,15 @@
 
 mod access;
 mod concerned;
+mod findings;
+mod identities;
 mod peers;
 mod roles;
 #[cfg(test)]
 mod tests;
 
 use std::cell::OnceCell;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -24,7 +27,8 @@ use super::index::{Loaded, Scope};
 use super::{PolicyIndex, Principal};
 use crate::segment::SegmentIndex;
 use crate::state::State;
-use concerned::Concerned;
+use concerned::{Audience, Concerned};
+use findings::Findings;
 
 /// Principals that are examined between two looks at the clock.
 const BATCH: usize = 1_024;
@@ -40,11 +44,14 @@ pub struct IndexedState<'a> {
 /// The differences in access between two states.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Comparison {
-    /// Each effect, with those whom it concerns; nobody for a [`Target::Talk`].
-    pub effects: BTreeMap<Effect, BTreeSet<Principal>>,
-    /// False if the time ran out, so that effects may be missing.
+    /// Each effect, with those whom it concerns; nobody if the state does not know them. Effects share equal sets.
+    pub effects: BTreeMap<Effect, Principals>,
+    /// False if the time or memory ran out, so that effects may be missing.
     pub is_complete: bool,
 }
+
+/// A set of principals that several effects can share.
+pub type Principals = Arc<BTreeSet<Principal>>;
 
 /// One gain or loss.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -87,6 +94,43 @@ pub enum Target {
     Account(String, super::Account),
     /// The connections between programs that a policy is about: the action `talk`.
     Talk(String),
+    /// The identity that a join rule gives to the holders of matching tokens.
+    JoinRule(String),
+    /// The identity that a workload gives to the machines at its addresses.
+    Workload(String),
+    /// The identities that a directory's provider vouches for.
+    Directory(String),
+}
+
+impl Target {
+    /// The kind, as the API and audit records call it.
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Self::Role(_) => "role",
+            Self::Delegation(_) => "delegation",
+            Self::Application(_) => "application",
+            Self::Egress(_) => "egress",
+            Self::Account(..) => "account",
+            Self::Talk(_) => "talk",
+            Self::JoinRule(_) => "join_rule",
+            Self::Workload(_) => "workload",
+            Self::Directory(_) => "directory",
+        }
+    }
+
+    /// The name of the role or object.
+    pub fn name(&self) -> &str {
+        let (Self::Role(name)
+        | Self::Delegation(name)
+        | Self::Application(name)
+        | Self::Egress(name)
+        | Self::Account(name, _)
+        | Self::Talk(name)
+        | Self::JoinRule(name)
+        | Self::Workload(name)
+        | Self::Directory(name)) = self;
+        name
+    }
 }
 
 /// In which circumstances an effect applies.
@@ -127,25 +171,49 @@ pub fn compare(
 ) -> Comparison {
     let sides = [before, after];
     let concerned = Concerned::between(sides);
-    let mut effects = BTreeMap::from_iter(concerned.talk.iter().map(|effect| (effect.clone(), BTreeSet::new())));
+    let mut findings = Findings::default();
+    concerned
+        .talk
+        .iter()
+        .cloned()
+        .chain(identities::compare(sides))
+        .for_each(|effect| findings.add_without_principals(effect));
     let mut run = || {
+        let mut roles = BTreeMap::<Effect, BTreeSet<Principal>>::new();
         for (nth, user) in concerned.users.iter().enumerate() {
             (nth % BATCH != 0 || has_time()).then_some(())?;
             for effect in roles::compare(sides, *user, now_ms) {
-                effects.entry(effect).or_default().insert(Principal::User(*user));
+                roles.entry(effect).or_default().insert(Principal::User(*user));
             }
         }
+        for (effect, users) in roles {
+            let users = findings.share(users)?;
+            findings.add(effect, &users);
+        }
         let mut settled = access::Settled::default();
+        let mut divided = BTreeMap::<_, Vec<Principals>>::new();
         let exits = BTreeSet::from_iter(sides.iter().flat_map(|it| it.segments.exits()).map(|(group, _)| group));
         let views = Vec::from_iter(exits.into_iter().map(|group| sides.map(|it| it.through_exit(group))));
         for sides in std::iter::once(sides).chain(views.iter().map(<[_; 2]>::each_ref)) {
-            for (endpoint, audience) in concerned.endpoints(sides) {
+            for (endpoint, audiences) in concerned.endpoints(sides) {
                 has_time().then_some(())?;
                 let question = peers::Question::new(sides, endpoint, now_ms);
-                for peers in question.peers(&audience, has_time)? {
+                let audience = question.audience(concerned.audiences(&audiences));
+                // Most endpoints' policies tell the same principals apart as those of others.
+                let all = match divided.entry((audiences, audience, question.distinctions.clone())) {
+                    Entry::Occupied(known) => known.into_mut(),
+                    Entry::Vacant(new) => {
+                        let (audiences, permitted, _) = new.key();
+                        let audience =
+                            permitted.clone().unwrap_or_else(|| Audience::union(concerned.audiences(audiences)));
+                        let all = question.peers(&audience, permitted.is_some(), has_time)?;
+                        new.insert(all.into_iter().map(|peers| findings.share(peers)).collect::<Option<_>>()?)
+                    }
+                };
+                for peers in all {
                     has_time().then_some(())?;
-                    for effect in access::compare(&question, peers[0], &mut settled) {
-                        effects.entry(effect).or_default().extend(&peers);
+                    for effect in access::compare(&question, *peers.first()?, &mut settled) {
+                        findings.add(effect, peers);
                     }
                 }
             }
@@ -153,7 +221,16 @@ pub fn compare(
         Some(())
     };
     let is_complete = run().is_some();
-    Comparison { effects, is_complete }
+    findings.finish(is_complete)
+}
+
+impl Comparison {
+    /// Everybody whom any of some effects concerns.
+    pub fn principals(&self, is_wanted: impl Fn(&Effect) -> bool) -> BTreeSet<Principal> {
+        let sets = self.effects.iter().filter(|(effect, _)| is_wanted(effect));
+        let distinct = BTreeMap::from_iter(sets.map(|(_, set)| (Arc::as_ptr(set).addr(), set)));
+        distinct.into_values().flat_map(|set| set.iter().copied()).collect()
+    }
 }
 
 impl<'a> IndexedState<'a> {

@@ -23,9 +23,15 @@ pub(super) struct Question<'a> {
     pub endpoint: Endpoint,
     pub now_ms: u64,
     pub policies: BTreeMap<(usize, Id), &'a Arc<Loaded>>,
+    pub distinctions: Distinctions,
+}
+
+/// What the policies about an endpoint can ask about a principal.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Distinctions {
     pub attributes: BTreeSet<String>,
-    /// The users and groups that they name.
-    named: BTreeSet<Id>,
+    /// The users and groups that they name, each with the lists that it is in. Users in the same lists are alike.
+    named: BTreeMap<Id, Vec<usize>>,
     group_numbers: BTreeSet<u32>,
     /// One of them takes access away from a user or group.
     restricts: bool,
@@ -60,39 +66,61 @@ impl<'a> Question<'a> {
             let relevant = about(&matched).chain(about(&wider).filter(|it| it.forbids()));
             policies.extend(relevant.map(|loaded| ((at, loaded.row.id()), loaded)));
         }
-        let references = policies.values().flat_map(|it| &it.row.references);
-        let named = BTreeSet::from_iter(references.flat_map(|it| it.id.iter().chain(&it.namesakes)).copied());
-        let groups =
-            Vec::from_iter(named.iter().flat_map(|id| sides.iter().filter_map(|it| it.state.group_without_users(*id))));
-        Self {
+        let mut named = BTreeMap::<Id, Vec<usize>>::new();
+        let mut lists = 0..;
+        for policy in policies.values() {
+            let of_rule = (policy.row.allow.is_some() || policy.row.deny.is_some()).then(|| lists.next()).flatten();
+            for reference in policy.row.references.iter().filter(|reference| reference.holder_kind().is_some()) {
+                // Cedar can treat each name differently.
+                let list = of_rule.or_else(|| lists.next());
+                reference.id.into_iter().for_each(|id| named.entry(id).or_default().extend(list));
+                reference.namesakes.iter().for_each(|id| named.entry(*id).or_default().extend(lists.next()));
+            }
+        }
+        let groups = named.keys().flat_map(|id| sides.iter().filter_map(|side| side.state.group_head(*id)));
+        let group_numbers = groups.map(|group| group.number).collect();
+        // Their numbers tell groups apart, and the same group is often in several lists.
+        for (id, lists) in &mut named {
+            if sides.iter().any(|side| side.state.stored(Table::Group, &id.key()).is_some()) {
+                lists.clear();
+            }
+        }
+        let distinctions = Distinctions {
             attributes: policies.values().flat_map(|it| it.attributes()).cloned().collect(),
             restricts: policies.values().any(|it| it.row.references.iter().any(|reference| reference.denies)),
             reads_name: policies.values().any(|it| it.reads_name()),
-            group_numbers: groups.iter().map(|it| it.number).collect(),
-            sides,
-            endpoint,
-            now_ms,
-            policies,
+            group_numbers,
             named,
-        }
+        };
+        Self { sides, endpoint, now_ms, policies, distinctions }
     }
 
-    /// Divides an audience into non-empty lists of peers. `None` if the time has run out.
-    pub fn peers(&self, audience: &Audience, has_time: &dyn Fn() -> bool) -> Option<Vec<Vec<Principal>>> {
+    /// If any of these audiences is everybody: those whom the endpoint's permits are about.
+    pub fn audience<'b>(&self, mut all: impl Iterator<Item = &'b Audience>) -> Option<Audience> {
+        let permits = self.policies.values().filter(|policy| !policy.forbids());
+        all.any(|audience| audience.is_everybody).then(|| Audience::union(permits.map(|policy| Audience::of(policy))))
+    }
+
+    /// Divides an audience into non-empty sets of peers. `None` if the time has run out.
+    pub fn peers(
+        &self,
+        audience: &Audience,
+        is_all_permitted: bool,
+        has_time: &dyn Fn() -> bool,
+    ) -> Option<Vec<BTreeSet<Principal>>> {
         let mut alone = Vec::new();
         let mut by_traits = BTreeMap::<_, Vec<_>>::new();
-        for (nth, principal) in self.principals(audience).into_iter().enumerate() {
+        for (nth, principal) in self.principals(audience, is_all_permitted).into_iter().enumerate() {
             (nth % BATCH != 0 || has_time()).then_some(())?;
             match principal {
-                Principal::User(id) if !self.reads_name && !self.named.contains(&id) => {
+                Principal::User(id) if !self.distinctions.reads_name => {
                     let traits = self.sides.map(|it| Some(self.traits(it.state, it.state.by_id(id)?)));
-                    by_traits.entry(traits).or_default().push(principal);
+                    by_traits.entry((self.distinctions.named.get(&id), traits)).or_default().push(principal);
                 }
                 _ => alone.push(vec![principal]),
             }
         }
-        alone.extend(by_traits.into_values());
-        Some(alone)
+        Some(alone.into_iter().chain(by_traits.into_values()).map(BTreeSet::from_iter).collect())
     }
 
     /// Returns true if an attribute that these policies read can differ from one of a user's sign-ins to the next.
@@ -102,7 +130,7 @@ impl<'a> Question<'a> {
             true => state.first_pushed_group(directory).is_some(),
             false => pushed.keys().any(|it| it.eq_ignore_ascii_case(name)),
         };
-        let open = Vec::from_iter(self.attributes.iter().filter(|name| !is_pushed(name)));
+        let open = Vec::from_iter(self.distinctions.attributes.iter().filter(|name| !is_pushed(name)));
         if open.is_empty() {
             return false;
         }
@@ -115,15 +143,12 @@ impl<'a> Question<'a> {
 
     /// Returns true if membership in a group can matter.
     pub fn has_group(&self, number: u32) -> bool {
-        self.group_numbers.contains(&number) || self.attributes.iter().any(|name| claims::is_groups(name))
+        self.distinctions.group_numbers.contains(&number)
+            || self.distinctions.attributes.iter().any(|name| claims::is_groups(name))
     }
 
-    fn principals(&self, audience: &Audience) -> BTreeSet<Principal> {
-        let mut permitted = Audience::default();
-        if audience.is_everybody {
-            self.policies.values().filter(|it| !it.forbids()).for_each(|it| permitted.add(&Audience::of(it)));
-        }
-        let Audience { is_everybody, groups, principals } = if audience.is_everybody { &permitted } else { audience };
+    fn principals(&self, audience: &Audience, is_all_permitted: bool) -> BTreeSet<Principal> {
+        let Audience { is_everybody, groups, principals } = audience;
         let mut found = principals.clone();
         for state in self.sides.map(|it| it.state) {
             if *is_everybody {
@@ -135,7 +160,9 @@ impl<'a> Question<'a> {
                 found.extend(groups.iter().flat_map(all).map(Principal::User));
             }
         }
-        for state in self.sides.map(|it| it.state).into_iter().filter(|_| self.restricts && !audience.is_everybody) {
+        for state in
+            self.sides.map(|it| it.state).into_iter().filter(|_| self.distinctions.restricts && !is_all_permitted)
+        {
             let heirs = state.heirs(found.iter().map(|principal| principal.id()));
             found.extend(heirs.into_iter().filter_map(|id| principal_of(state, id)));
         }
@@ -145,14 +172,15 @@ impl<'a> Question<'a> {
     fn traits(&self, state: &State, user: User) -> Traits {
         let user = user.at(self.now_ms);
         let mut attributes = BTreeMap::new();
-        if !self.attributes.is_empty() {
-            attributes = claims::of(state, &user, &Context::default(), Some(&self.attributes));
+        if !self.distinctions.attributes.is_empty() {
+            attributes = claims::of(state, &user, &Context::default(), Some(&self.distinctions.attributes));
         }
         let mut inherited = Vec::new();
-        if self.restricts {
+        if self.distinctions.restricts {
             let Inherited { predecessors, groups } =
                 state.inherited(user.id(), &Vec::from_iter(state.group_ids_of(&user)));
-            inherited.extend(predecessors.into_iter().chain(groups).filter(|id| self.named.contains(id)));
+            inherited
+                .extend(predecessors.into_iter().chain(groups).filter(|id| self.distinctions.named.contains_key(id)));
         }
         let dated = user.membership_ends.iter().filter(|end| self.has_group(end.number));
         Traits {

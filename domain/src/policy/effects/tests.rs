@@ -39,12 +39,12 @@ fn compared(before: &State, replica: &Replica, has_time: &dyn Fn() -> bool) -> C
 fn effects(replica: &mut Replica, change: impl FnOnce(&mut Replica)) -> Vec<String> {
     let before = replica.state.clone();
     change(replica);
-    let line = |(effect, principals): (Effect, BTreeSet<Principal>)| {
+    let line = |(effect, principals): (Effect, Principals)| {
         let name =
             |it: Principal| before.by_id::<crate::rows::User>(it.id()).map_or("anonymous".into(), |it| it.user_name);
         let Effect { direction, target, certainty, from_ms, cause } = effect;
         let mut words = vec![format!("{direction:?} {certainty:?} {target:?}")];
-        words.extend(principals.into_iter().map(name));
+        words.extend(principals.iter().copied().map(name));
         words.extend(
             cause.permits.iter().map(|it| format!("+{it}")).chain(cause.denies.iter().map(|it| format!("-{it}"))),
         );
@@ -174,4 +174,50 @@ fn a_result_that_is_cut_short_says_so() {
     delete(&mut replica, Kind::Policy, "crm");
     assert!(compared(&before, &replica, &|| true).is_complete);
     assert!(!compared(&before, &replica, &|| false).is_complete);
+}
+
+#[test]
+fn a_wider_join_rule_workload_or_provider_may_be_a_gain() {
+    let replica = &mut office();
+    let rule = |claims: &str| {
+        format!(
+            "{{kind: JoinRule, name: ci, issuer: 'https://ci.test', audience: selvedge, workload: bot, claims: {{{claims}}}}}"
+        )
+    };
+    let workload =
+        |name: &str, addresses: &str| format!("{{kind: Workload, name: {name}, site: vpc, addresses: [{addresses}]}}");
+    let provider = |issuer: &str| format!("{{kind: Directory, name: sso, issuer: 'https://{issuer}', client_id: c}}");
+    put(
+        replica,
+        &[
+            "{kind: Site, name: vpc}",
+            &rule("repository: acme/shop"),
+            &workload("web", "10.1.0.0/24"),
+            &provider("a.test"),
+        ],
+    );
+    for (object, expected) in [
+        (rule("repository: 'acme/*'"), &["Gain Possible JoinRule(ci)"][..]),
+        (rule("repository: 'acme/*', ref: main"), &["Loss Possible JoinRule(ci)"]),
+        (workload("web", "10.0.0.0/8"), &["Gain Possible Workload(web)"]),
+        (workload("db", "10.1.0.0/24"), &["Gain Possible Workload(db)", "Loss Possible Workload(web)"]),
+        (workload("db", "10.1.0.7"), &["Gain Possible Workload(web)", "Loss Possible Workload(db)"]),
+        (provider("b.test"), &["Gain Possible Directory(sso)", "Loss Possible Directory(sso)"]),
+    ] {
+        assert_eq!(applying(replica, &[&object]), expected, "{object}");
+    }
+}
+
+#[test]
+fn the_users_who_gain_many_applications_are_stored_once() {
+    let mut replica = office();
+    let applications = Vec::from_iter((0..5).map(|at| segment(&format!("a{at}"), &format!("hosts: [a{at}.internal]"))));
+    put(&mut replica, &Vec::from_iter(applications.iter().map(String::as_str)));
+    put(&mut replica, &["{kind: Policy, name: all, allow: {directories: [demo]}}"]);
+    let before = replica.state.clone();
+    ["cy", "di", "ed"].into_iter().for_each(|name| _ = replica.user(name));
+    let effects = compared(&before, &replica, &|| true).effects;
+    let first = effects.values().next().unwrap();
+    assert_eq!((effects.len(), first.len()), (7, 3));
+    assert!(effects.values().all(|users| Arc::ptr_eq(users, first)));
 }

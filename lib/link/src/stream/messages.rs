@@ -47,6 +47,8 @@ pub enum Answer {
     Resolved(Option<Resolved>),
     /// The name that was asked for by its number.
     Named(String),
+    /// The caller may use the name, but no connector serves it.
+    Unavailable,
     /// Too many questions about names.
     Busy,
     /// DNS records of a private name.

@@ -173,6 +173,9 @@ impl Link {
                 self.answer(why.request, why.catalogue.map_or(Answer::Why(why.text), Answer::Catalogue))
             }
             Message::ResolveAnswer(resolved) if resolved.busy => self.answer(resolved.request, Answer::Busy),
+            Message::ResolveAnswer(resolved) if resolved.unavailable => {
+                self.answer(resolved.request, Answer::Unavailable)
+            }
             Message::ResolveAnswer(resolved) if !resolved.host.is_empty() => {
                 self.answer(resolved.request, Answer::Named(resolved.host));
             }

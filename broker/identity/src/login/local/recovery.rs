@@ -31,8 +31,8 @@ use crate::login::sealed::{Step, from_text, to_text};
 use crate::{IdentityContext, RecoveryMail};
 
 const LINK_MS: u64 = 3_600_000;
-const WRONG_CODE: &str = "The code is wrong or was already used. After five failed attempts, here or at sign-in, the \
-     account is locked for at least 15 minutes.";
+const WRONG_CODE: &str = "The code is wrong or was already used, or the account is locked. Five failed attempts, here or \
+     at sign-in, lock it for at least 15 minutes.";
 
 /// What a link carries. A change of the password raises the user's generation, so it works once.
 #[derive(Serialize, Deserialize)]

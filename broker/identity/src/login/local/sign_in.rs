@@ -38,8 +38,8 @@ use crate::{IdentityContext, LOGINS_TOTAL};
 
 /// A refused password is answered no sooner, so that the time does not tell which names exist.
 pub(super) const REFUSAL_DELAY: Duration = Duration::from_millis(1_500);
-const WRONG: &str = "The user name, password or code is wrong. Each code works once. After five failed attempts, \
-     password sign-in is locked for at least 15 minutes.";
+const WRONG: &str = "The user name, password or code is wrong, or password sign-in is locked. Each code works \
+     once. Five failed attempts lock password sign-in for at least 15 minutes.";
 const NOT_CONFIRMED: &str = "the password or code is wrong, or the password is locked after five failed attempts";
 
 #[derive(Template)]

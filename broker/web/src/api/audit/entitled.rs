@@ -11,7 +11,7 @@ use selvedge_domain::rows::Segment;
 use selvedge_domain::{Id, State};
 
 use crate::Context;
-use crate::api::policy::explain::logged_in;
+use crate::api::policy::situation::logged_in;
 
 /// The command line reads answers of up to 64 MiB.
 pub(super) const ENTITLED_MAX: usize = 200_000;

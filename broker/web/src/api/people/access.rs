@@ -143,7 +143,7 @@ pub(crate) async fn put_directory(
 /// Problem for a retry that finds what an earlier attempt created: its secret was shown then, or is lost.
 pub(crate) fn shown_before() -> Problem {
     Problem::conflict(
-        "already created by an earlier request with this `Idempotency-Key`, or replaced by another caller; the secret \
+        "already created by an earlier attempt of this request, or replaced by another caller; the secret \
          is shown only once",
     )
 }

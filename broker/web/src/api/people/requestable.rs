@@ -20,7 +20,8 @@ use selvedge_domain::{Id, State as Applied};
 use super::requests::{lacks_approval, user_of};
 use crate::Context;
 use crate::api::ROWS_MAX;
-use crate::api::policy::reach::{on_each_device, samples};
+use crate::api::policy::reach::samples;
+use crate::api::policy::situation::on_each_device;
 
 /// Lists the hosts that the caller could reach with an approval. It is empty for a token.
 #[utoipa::path(get, operation_id = "list_requestable", path = "/api/v1/requests/available", tag = "policy",

@@ -18,25 +18,34 @@ use selvedge_broker_context::input::Input;
 use selvedge_broker_context::read::Seen;
 use selvedge_domain::command::{AnswerAccess, RequestAccess};
 use selvedge_domain::name::Host;
-use selvedge_domain::policy::{Context as Circumstances, Principal};
+use selvedge_domain::policy::{Context as Circumstances, Principal, holds_until_ms};
 use selvedge_domain::rows::{AccessRequest, Segment, Transport, User};
 use selvedge_domain::segment::Endpoint;
 use selvedge_domain::{ActorKind, Asker, Body, Id, Permission, State as Applied};
 
 use crate::Context;
-use crate::api::policy::reach::on_each_device;
+use crate::api::policy::situation::{on_each_device, outlook};
 use crate::api::{ROWS_MAX, id_of};
 
 /// Lists the caller's own access requests and those that the caller may approve; administrators see all.
 #[utoipa::path(get, operation_id = "list_requests", path = "/api/v1/requests", tag = "policy",
     responses((status = 200, body = RequestList)))]
-pub(crate) async fn list(State(context): State<Arc<Context>>, Seen(state): Seen, caller: Caller) -> Json<RequestList> {
+pub(crate) async fn list(
+    State(context): State<Arc<Context>>,
+    Seen(state): Seen,
+    caller: Caller,
+) -> Result<Json<RequestList>, Problem> {
+    let task = tokio::task::spawn_blocking(move || visible(&context, &state, &caller));
+    Ok(Json(RequestList { requests: task.await.map_err(|error| Problem::internal(&error))? }))
+}
+
+fn visible(context: &Context, state: &Applied, caller: &Caller) -> Vec<RequestView> {
     let now_ms = context.cluster.now_ms();
     let may = |permission| {
         context.admits_administrators_from(caller.source.ip()) && state.need(&caller.actor, permission).is_ok()
     };
     let (sees_all, manages) = (may(Permission::Read), may(Permission::Manage));
-    let reader = user_of(&caller).and_then(|id| state.by_id::<User>(id));
+    let reader = user_of(caller).and_then(|id| state.by_id::<User>(id));
     let lead = reader.as_ref().filter(|_| may(Permission::Lead));
     let scope = lead.and_then(|lead| state.scope_of_user(lead));
     let answered_as_lead = lead.map(|lead| state.answered_as_lead(lead));
@@ -56,6 +65,7 @@ pub(crate) async fn list(State(context): State<Arc<Context>>, Seen(state): Seen,
             answered_ms: row.answered_ms,
             until_ms: row.until_ms,
             in_force: row.is_in_force(now_ms),
+            can_revoke: row.is_in_force(now_ms) && may_answer && !own,
             own,
             can_answer: may_answer && !own,
             target: row.target,
@@ -67,7 +77,42 @@ pub(crate) async fn list(State(context): State<Arc<Context>>, Seen(state): Seen,
     let mut requests: Vec<RequestView> = state.rows::<AccessRequest>().filter_map(view).collect();
     requests.sort_by_key(|request| std::cmp::Reverse(request.asked_ms));
     requests.truncate(ROWS_MAX);
-    Json(RequestList { requests })
+    for request in requests.iter_mut().filter(|request| request.in_force) {
+        let row = request.id.parse().ok().and_then(|id| state.by_id::<AccessRequest>(id));
+        if let Some(until_ms) = row.and_then(|row| accepted_until_ms(context, state, &row)) {
+            request.until_ms = until_ms;
+            request.in_force = now_ms < until_ms;
+        }
+    }
+    requests
+}
+
+/// When policies stop accepting an approval, if their `approved_within` ends it early.
+fn accepted_until_ms(context: &Context, state: &Applied, request: &AccessRequest) -> Option<u64> {
+    let (principal, segment, endpoint) =
+        (Principal::User(request.user?), request.segment?, endpoint_of(&request.target)?);
+    let each = on_each_device(context, state, principal).ok()?;
+    let access = |age_ms: Option<u64>| {
+        let at_best = |known: &Circumstances| {
+            let mut known = known.with_approval(segment);
+            match age_ms {
+                Some(age_ms) => known.approvals[0].at_ms = known.now_ms.saturating_sub(age_ms),
+                None => known.approvals.clear(),
+            }
+            outlook(context, state, principal, &endpoint, &known).allowed_in
+        };
+        let allowed = Vec::from_iter(each.iter().filter_map(at_best));
+        (allowed.len(), crate::api::policy::reach::granted(context, state, principal, &endpoint, &allowed))
+    };
+    let without = access(None);
+    let counts_at = |age_ms| access(Some(age_ms)) != without;
+    let life_ms = request.until_ms.saturating_sub(request.answered_ms);
+    counts_at(0).then(|| request.answered_ms + holds_until_ms(0, life_ms, counts_at))
+}
+
+fn endpoint_of(target: &str) -> Option<Endpoint> {
+    let (host, port) = target.trim().rsplit_once(':')?;
+    Some(Endpoint { host: Host::parse(host).ok()?, port: port.parse().ok()?, transport: Transport::Tcp })
 }
 
 /// The user behind a login.
@@ -84,11 +129,7 @@ pub(crate) async fn create(
     Input(NewRequest { target, reason, life_ms }): Input<NewRequest>,
 ) -> Result<Json<Requested>, Problem> {
     let user = user_of(&caller).ok_or_else(|| Problem::invalid("only users can request access, not tokens"))?;
-    let endpoint = target.trim().rsplit_once(':').and_then(|(host, port)| {
-        let (host, port) = (Host::parse(host).ok()?, port.parse().ok()?);
-        Some(Endpoint { host, port, transport: Transport::Tcp })
-    });
-    let endpoint = endpoint.ok_or_else(|| Problem::invalid("`target` must be `HOST:PORT`"))?;
+    let endpoint = endpoint_of(&target).ok_or_else(|| Problem::invalid("`target` must be `HOST:PORT`"))?;
     let state = context.newest().await?;
     let each = on_each_device(&context, &state, Principal::User(user))?;
     let segment = lacks_approval(&context, &state, user, &each, &endpoint);
@@ -115,7 +156,8 @@ pub(super) fn lacks_approval(
     endpoint: &Endpoint,
 ) -> Option<Id> {
     let matched = context.decider.indexes(state).segments.matched(endpoint).into_iter().next()?;
-    let allows = |one: &Circumstances| context.decider.decide(state, Principal::User(user), endpoint, one).allowed;
+    let allows =
+        |one: &Circumstances| outlook(context, state, Principal::User(user), endpoint, one).allowed_in.is_some();
     let approved = Vec::from_iter(each.iter().map(|one| one.with_approval(matched.segment)));
     let accounts = |each| crate::api::policy::reach::granted(context, state, Principal::User(user), endpoint, each);
     let adds_access = each.iter().zip(&approved).any(|(one, approved)| !allows(one) && allows(approved));

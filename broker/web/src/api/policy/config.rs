@@ -203,7 +203,7 @@ pub(crate) async fn apply(
             tracing::warn!(%position, %error, "cannot list the changes of a committed apply");
             Vec::new()
         });
-        changed_by(events)
+        changed_by(&context.cluster.state(), events)
     };
     let state = context.cluster.state();
     let revision = policy::revision(&state);

@@ -66,22 +66,19 @@ fn describe(
     limit: Duration,
 ) -> AccessEffects {
     let deadline = Instant::now() + limit;
-    let Comparison { mut effects, is_complete } =
-        compare(indexed, &indexed.similar(after), now_ms, &|| Instant::now() < deadline);
+    let mut comparison = compare(indexed, &indexed.similar(after), now_ms, &|| Instant::now() < deadline);
     let having = |direction| if direction == Direction::Gain { after } else { before };
     if let Some(scope) = scope {
-        effects.retain(|effect, _| match &effect.target {
+        comparison.effects.retain(|effect, _| match &effect.target {
             Target::Application(name) | Target::Account(name, _) => {
                 scope.manages(having(effect.direction), &Key { kind: Kind::Segment, name: name.clone() })
             }
             _ => false,
         });
     }
-    let [gaining, losing] = [Direction::Gain, Direction::Loss].map(|direction| {
-        let all =
-            effects.iter().filter(|(effect, _)| effect.direction == direction).flat_map(|(_, principals)| principals);
-        headcount(&all.copied().collect())
-    });
+    let [gaining, losing] = [Direction::Gain, Direction::Loss]
+        .map(|direction| headcount(&comparison.principals(|effect| effect.direction == direction)));
+    let Comparison { effects, is_complete } = comparison;
     let omitted = effects.len().saturating_sub(CHANGES_MAX);
     let mut room = LISTED_MAX;
     let changes = effects.into_iter().take(CHANGES_MAX).map(|(effect, concerned)| {
@@ -90,17 +87,13 @@ fn describe(
         let mut principals = Vec::from_iter(views);
         principals.sort_by_cached_key(|it| it.name.to_lowercase());
         room = room.saturating_sub(principals.len());
-        let (kind, name) = match effect.target {
-            Target::Role(name) => ("role", name),
-            Target::Delegation(name) => ("delegation", name),
-            Target::Application(name) => ("application", name),
-            Target::Egress(name) => ("egress", name),
-            Target::Account(name, account) => ("account", format!("{account} on {name}")),
-            Target::Talk(name) => ("talk", name),
+        let name = match &effect.target {
+            Target::Account(name, account) => format!("{account} on {name}"),
+            other => other.name().to_owned(),
         };
         AccessChange {
             direction: effect.direction,
-            kind: kind.to_owned(),
+            kind: effect.target.kind().to_owned(),
             name,
             certainty: effect.certainty,
             from_ms: effect.from_ms,

@@ -1,5 +1,6 @@
 //! Explains why a user or workload may or may not reach an application, and over which path.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::Json;
@@ -16,9 +17,12 @@ use selvedge_broker_context::read::Seen;
 use selvedge_broker_context::spelling::known;
 use selvedge_domain::name::Host;
 use selvedge_domain::path::{BetterBroker, Candidate, Pair};
-use selvedge_domain::policy::{self, Context as Circumstances, Explanation, Fact, Inputs, PolicyIndex, Principal};
-use selvedge_domain::rows::{Broker, Connector, Device, Login, Segment, Transport, User, WebApplication, Workload};
+use selvedge_domain::policy::{
+    self, Account, Circumstance, Context as Circumstances, Explanation, Inputs, PolicyIndex, PolicyTrace, Principal,
+};
+use selvedge_domain::rows::{Broker, Connector, Policy, Segment, Transport, User, WebApplication, Workload};
 use selvedge_domain::segment::{Endpoint, Fate, SegmentIndex};
+use selvedge_domain::spec::Conditions;
 use selvedge_domain::state::{IndexKey, Unnamed};
 use selvedge_domain::{Id, State as Applied};
 use selvedge_storage::audit::Record;
@@ -26,13 +30,16 @@ use serde::Deserialize;
 use utoipa::IntoParams;
 
 use super::exits::exit_named;
-use super::reach::{on_each_device, published};
+use super::reach::published;
 use super::revisions;
+use super::situation::{
+    arriving_like, circumstances, in_browser, of_program, on_each_device, outlook, outlook_with, valid_logins,
+};
 use super::steps::{CallerSteps, LastConnection, PathSteps, of_verdict};
 use crate::Context;
+use crate::api::audit;
 use crate::api::audit::past;
 use crate::api::people::leads;
-use crate::api::{audit, id_of};
 
 /// Length of the ID of a denial or session, in characters.
 const ID_CHARS: std::ops::RangeInclusive<usize> = 8..=64;
@@ -72,6 +79,8 @@ pub(crate) struct Asked {
     pub port: Option<u16>,
     /// `tcp` (default) or `udp`.
     pub transport: Option<String>,
+    /// An account on the server. Ignored unless the application has a `credential`.
+    pub account: Option<String>,
     /// Name of the connector group whose exit the connection goes through.
     pub exit: Option<String>,
     /// As of this time: RFC 3339, or a day for its end in UTC. By default now.
@@ -106,6 +115,7 @@ pub(crate) async fn explain(
                 return Ok(Json(Explained {
                     steps: of_verdict(&explanation),
                     explanation,
+                    depends_on: BTreeSet::new(),
                     recorded: Some(line),
                     connected: true,
                     logged_in: true,
@@ -127,6 +137,7 @@ pub(crate) async fn explain(
         ));
     }
     let mut circumstances = at_best(&context, &state, principal, &endpoint, &asked)?;
+    let is_recorded = then.is_some();
     if let Some(then) = then {
         circumstances = arriving_like(then, circumstances);
     }
@@ -137,8 +148,20 @@ pub(crate) async fn explain(
         circumstances.claims = claims_of(lines, principal)?;
     }
     let connected = circumstances.source.is_some();
+    circumstances.account = account(&context, &state, &endpoint, &asked)?;
+    let depends_on = {
+        let (context, state, endpoint, known) =
+            (context.clone(), state.clone(), endpoint.clone(), circumstances.clone());
+        let task = tokio::task::spawn_blocking(move || match is_recorded {
+            true => outlook_with(&context, &state, principal, &endpoint, &known, BTreeSet::new()),
+            false => outlook(&context, &state, principal, &endpoint, &known),
+        });
+        let outlook = task.await.map_err(|error| Problem::internal(&error))?;
+        circumstances = outlook.allowed_in.unwrap_or(circumstances);
+        outlook.depends_on
+    };
     let logged_in = match principal {
-        Principal::User(id) if !asked.token => state.logins_of(id).iter().any(|login| state.user_in(login).is_some()),
+        Principal::User(id) if !asked.token => valid_logins(&state, id).next().is_some(),
         _ => true,
     };
     // Not by the directory, which the explanation assumes.
@@ -166,9 +189,22 @@ pub(crate) async fn explain(
         explanation.change =
             Some(format!("if the name is right, add a `WebApplication` for `{}`", asked.host.unwrap_or_default()));
     }
+    let connecting = Circumstances { account: None, ..circumstances.clone() };
+    if let Some(account) = circumstances.account.as_ref().filter(|_| explanation.reason == policy::Reason::NoPermit)
+        && context.decider.decide(&state, principal, &endpoint, &connecting).allowed
+    {
+        explanation.message = format!("no policy allows the account `{account}`");
+        explanation.change = Some(format!("allow it with `accounts: [{account}]`"));
+    }
     explanation.change.take_if(|_| state.past_ms().is_some());
     let mut steps = of_verdict(&explanation);
-    let accounts = super::reach::accounts(&context, &state, principal, &endpoint, std::slice::from_ref(&circumstances));
+    if let Some(step) = steps.last_mut().filter(|_| !depends_on.is_empty()) {
+        let text = format!("it depends on {}; at best, {}", Circumstance::in_words(&depends_on), explanation.message);
+        // A team lead must not read the conditions of other people's policies.
+        let details = if caller.scope.is_some() { Vec::new() } else { conditional_rules(&state, &explanation) };
+        *step = AccessStep::unknown(StepKind::Policy, text).with_details(details);
+    }
+    let accounts = super::reach::accounts(&context, &state, principal, &endpoint, &[connecting]);
     if let Some(step) = steps.last_mut().filter(|_| !accounts.is_empty()) {
         step.text += &format!("; accounts: {}", accounts.join(", "));
     }
@@ -190,7 +226,39 @@ pub(crate) async fn explain(
     }
     let failed = steps.iter().find(|step| step.has_failed() && !step.is(StepKind::SignIn));
     let obstacle = failed.filter(|_| explanation.allowed).map(|step| step.text.clone());
-    Ok(Json(Explained { explanation, recorded, connected, logged_in, obstacle, steps }))
+    Ok(Json(Explained { explanation, depends_on, recorded, connected, logged_in, obstacle, steps }))
+}
+
+/// The account in question, if the application has accounts.
+fn account(context: &Context, state: &Applied, endpoint: &Endpoint, asked: &Asked) -> Result<Option<Account>, Problem> {
+    let matched = context.decider.indexes(state).segments.matched(endpoint);
+    let has_accounts = matched.iter().any(|one| policy::server_kind(state, one.segment).is_some());
+    match asked.account.as_deref() {
+        Some(name) if has_accounts && Account::is_valid_name(name) => {
+            Ok(Some(Account { name: name.to_owned(), forwarding: false }))
+        }
+        Some(name) if has_accounts && !name.is_empty() => {
+            Err(Problem::invalid("`account` is not a valid account name"))
+        }
+        _ => Ok(None),
+    }
+}
+
+/// The conditions of the enforced rules that are about this caller, in words.
+fn conditional_rules(state: &Applied, why: &Explanation) -> Vec<String> {
+    let is_about_caller = |trace: &&PolicyTrace| {
+        !trace.simulated && trace.unmet.as_ref().is_none_or(|unmet| ["when", "unless"].contains(&unmet.part.as_str()))
+    };
+    let line = |trace: &PolicyTrace| {
+        let row = state.by_id::<Policy>(trace.policy.id)?;
+        let verb = if row.is_deny() { "denies" } else { "allows" };
+        let Some(rule) = row.allow.or(row.deny) else { return Some(format!("{} {verb} as its Cedar says", row.name)) };
+        let clause =
+            |(word, conditions): (&str, Option<Conditions>)| Some(format!("{word} {}", conditions?.in_words()));
+        let clauses = Vec::from_iter([("if", rule.when), ("unless", rule.unless)].into_iter().filter_map(clause));
+        (!clauses.is_empty()).then(|| format!("{} {verb} access {}", row.name, clauses.join(", ")))
+    };
+    why.policies.iter().filter(is_about_caller).filter_map(line).collect()
 }
 
 fn claims_of(lines: &str, principal: Principal) -> Result<std::collections::BTreeMap<String, Vec<String>>, Problem> {
@@ -271,6 +339,8 @@ pub(crate) async fn path(
     })?;
     let (principal, endpoint) = (principal(&state, &asked)?, endpoint(&asked)?);
     let circumstances = at_best(&context, &state, principal, &endpoint, &asked)?;
+    let circumstances =
+        outlook(&context, &state, principal, &endpoint, &circumstances).allowed_in.unwrap_or(circumstances);
     let verdict = context.decider.decide(&state, principal, &endpoint, &circumstances);
     // Show paths for a denied request too, using the segment that matches the host, if any.
     let segment = verdict.segment.or_else(|| verdict.matched.first().map(|matched| matched.segment));
@@ -324,7 +394,7 @@ fn at_best(
     if asked.token || matches!(principal, Principal::Anonymous(_)) {
         return Ok(of_program(context, state, principal, endpoint));
     }
-    let logins = state.logins_of(principal.id());
+    let logins = Vec::from_iter(valid_logins(state, principal.id()));
     let is_only_there =
         logins.iter().any(|login| login.browser.is_some()) && logins.iter().all(|login| login.device.is_none());
     if asked.browser || (is_only_there && published(state).contains(endpoint)) {
@@ -336,10 +406,13 @@ fn at_best(
     if each.iter().any(|one| one.device.is_some()) {
         each.retain(|one| one.device.is_some());
     }
-    let is_allowed = |one: &Circumstances| context.decider.decide(state, principal, endpoint, one).allowed;
-    let login_ms = |one: &Circumstances| Some(state.login_on(one.device?)?.login_ms);
-    let allowed = each.iter().enumerate().filter(|(_, one)| is_allowed(one));
-    let place = allowed.max_by_key(|(_, one)| (one.source.is_some(), login_ms(one))).map_or(0, |(place, _)| place);
+    let rank = |(place, one): &(usize, &Circumstances)| {
+        let outlook = outlook(context, state, principal, endpoint, one);
+        let login_ms = one.device.and_then(|device| state.login_on(device)).map(|login| login.login_ms);
+        let recency = outlook.allowed_in.as_ref().map(|_| (one.source.is_some(), login_ms));
+        (outlook.is_allowed(), recency, std::cmp::Reverse(*place))
+    };
+    let place = each.iter().enumerate().max_by_key(rank).map_or(0, |(place, _)| place);
     Ok(each.swap_remove(place))
 }
 
@@ -487,103 +560,6 @@ pub(crate) fn endpoint(asked: &Asked) -> Result<Endpoint, Problem> {
     Ok(Endpoint { host, port, transport })
 }
 
-/// Assumes that the principal has just logged in.
-pub(crate) fn circumstances(
-    context: &Context,
-    state: &Applied,
-    principal: Principal,
-    device: Option<&str>,
-) -> Result<Circumstances, Problem> {
-    let device = match (principal, device) {
-        (Principal::User(_), Some(id)) => {
-            let device = state.by_id::<Device>(id_of(id)?).map(|device| device.id());
-            Some(device.ok_or_else(|| Problem::not_found(format!("device `{id}` not found")))?)
-        }
-        (Principal::User(user), None) => {
-            let mut logins: Vec<_> = state.logins_of(user).into_iter().filter_map(|login| login.device).collect();
-            logins.retain(|device| !is_phone(state, *device));
-            <[Id; 1]>::try_from(logins).ok().map(|[device]| device)
-        }
-        _ => None,
-    };
-    let end = device.or(match principal {
-        Principal::Workload(id) => Some(id),
-        _ => None,
-    });
-    let edge = context.edge.as_ref().filter(|_| state.past_ms().is_none());
-    let seen = end.zip(edge).and_then(|(end, edge)| edge.circumstances(state, end));
-    let login = device.and_then(|device| state.login_on(device));
-    let login = login.filter(|login| login.user.map(Principal::User) == Some(principal));
-    let client_type = if matches!(principal, Principal::Workload(_)) { "workload" } else { "client" }.to_owned();
-    let country = Some(policy::ELSEWHERE.to_owned());
-    let circumstances = Circumstances { country, client_type, ..logged_in(context, state, principal, login) };
-    let circumstances = match seen {
-        Some(seen) => arriving_like(seen, circumstances),
-        None => circumstances,
-    };
-    Ok(match device {
-        Some(id) if is_phone(state, id) => {
-            let client_type = selvedge_domain::phone::CLIENT_TYPE.to_owned();
-            Circumstances { client_type, ..circumstances }.with_device(state, device).with_unreported()
-        }
-        Some(_) => circumstances.with_device(state, device),
-        None => circumstances,
-    })
-}
-
-pub(crate) fn is_phone(state: &Applied, device: Id) -> bool {
-    state.by_id::<Device>(device).is_some_and(|device| device.phone.is_some())
-}
-
-/// `circumstances` for a caller who comes from where `seen` came, with the same program, to the same address.
-fn arriving_like(seen: Circumstances, mut circumstances: Circumstances) -> Circumstances {
-    let Circumstances { source, country, claimed, resolved, forwarded, exit, unknown, client_type, claims, .. } = seen;
-    if client_type == "workload" {
-        circumstances.claims = claims;
-    }
-    let is_arrival = |fact: &Fact| matches!(fact, Fact::Program | Fact::Platform | Fact::Country | Fact::Address);
-    circumstances.unknown.retain(|fact| !is_arrival(fact));
-    circumstances.unknown.extend(unknown.into_iter().filter(is_arrival));
-    Circumstances { source, country, claimed, resolved, forwarded, exit, ..circumstances }
-}
-
-/// The circumstances of a user at a portal, with the claims of their last login there; `None` for other principals.
-pub(crate) fn in_browser(context: &Context, state: &Applied, principal: Principal) -> Option<Circumstances> {
-    in_each_browser(context, state, principal).pop()
-}
-
-/// The same for each of the user's logins at portals, whose claims may differ; without any, for a new one.
-pub(crate) fn in_each_browser(context: &Context, state: &Applied, principal: Principal) -> Vec<Circumstances> {
-    let Principal::User(user) = principal else { return Vec::new() };
-    let mut logins: Vec<_> =
-        state.logins_of(user).into_iter().filter(|login| login.browser.is_some()).map(Some).collect();
-    logins.resize(logins.len().max(1), None);
-    let with = |login| {
-        let (country, client_type) = (Some(policy::ELSEWHERE.to_owned()), "browser".to_owned());
-        let circumstances = Circumstances { country, client_type, ..logged_in(context, state, principal, login) };
-        circumstances.with_device(state, None).with_unreported()
-    };
-    logins.into_iter().map(with).collect()
-}
-
-/// The circumstances of a program at a portal. An anonymous one comes from a network of an open path: if possible, one that
-/// is allowed.
-pub(crate) fn of_program(
-    context: &Context,
-    state: &Applied,
-    principal: Principal,
-    endpoint: &Endpoint,
-) -> Circumstances {
-    let (now_ms, country) = (past::now_ms(context, state), Some(policy::ELSEWHERE.to_owned()));
-    let broker_region = state.broker(context.cluster.node()).map(|broker| broker.region).unwrap_or_default();
-    let usual =
-        Circumstances { now_ms, broker_region, country, ..Circumstances::default() }.with_token(state, principal);
-    let open = state.by_id::<WebApplication>(principal.id()).into_iter().flat_map(|row| row.spec.open_paths);
-    let networks = open.flat_map(|open| open.from).filter_map(|text| selvedge_domain::segment::parse_network(&text));
-    let mut each = networks.map(|network| Circumstances { source: Some(network.addr()), ..usual.clone() });
-    each.find(|one| context.decider.decide(state, principal, endpoint, one).allowed).unwrap_or(usual)
-}
-
 /// Why a recorded token would not work at an endpoint now.
 fn unusable_token(context: &Context, state: &Applied, id: &str, endpoint: &Endpoint) -> Option<String> {
     let token = state.by_id::<selvedge_domain::rows::PortalToken>(id.parse().ok()?);
@@ -615,24 +591,6 @@ fn closed_to_programs(state: &Applied, principal: Principal, endpoint: &Endpoint
             Some("the web application accepts no tokens: set its `token_life_s`".to_owned())
         }
         _ => None,
-    }
-}
-
-/// The circumstances of a principal who has just logged in like `login` or, without one, in the strongest way.
-pub(crate) fn logged_in(
-    context: &Context,
-    state: &Applied,
-    principal: Principal,
-    login: Option<Login>,
-) -> Circumstances {
-    let now_ms = past::now_ms(context, state);
-    let broker_region = state.broker(context.cluster.node()).map(|broker| broker.region).unwrap_or_default();
-    let circumstances = Circumstances { now_ms, broker_region, auth_time_ms: Some(now_ms), ..Circumstances::default() };
-    let Principal::User(user) = principal else { return circumstances };
-    let circumstances = Circumstances { approvals: state.approvals_of(user, now_ms), ..circumstances };
-    match login {
-        Some(_) => circumstances.with_login(state, user, login),
-        None => circumstances.with_strength(context.decider.indexes(state).policies.strongest_login()),
     }
 }
 

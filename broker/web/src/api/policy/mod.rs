@@ -15,6 +15,7 @@ pub(super) mod reach;
 pub(super) mod revisions;
 pub(super) mod sealing;
 pub(super) mod simulate;
+pub(crate) mod situation;
 pub(super) mod software;
 pub mod steps;
 pub(super) mod surprises;

@@ -14,7 +14,20 @@ use crate::api::audit::{channels, receivers};
 use crate::api::people::directories;
 
 /// The objects changed by the events of one command.
-pub(crate) fn changed_by(events: Vec<Envelope>) -> Vec<ObjectChange> {
+pub(crate) fn changed_by(after: &State, events: Vec<Envelope>) -> Vec<ObjectChange> {
+    let with_secret = |envelope: &Envelope| match envelope.event.as_ref()? {
+        Event::SecretPut(secret) => {
+            let name = match kind_of_table(secret.table)? {
+                Kind::Receiver => after.by_id::<rows::Receiver>(secret.object)?.name,
+                Kind::Channel => after.by_id::<rows::Channel>(secret.object)?.spec.name,
+                Kind::Directory => after.by_id::<rows::Directory>(secret.object)?.name,
+                _ => return None,
+            };
+            Some(ObjectChange::new(kind_of_table(secret.table)?, name, "changed"))
+        }
+        _ => None,
+    };
+    let with_secrets = Vec::from_iter(events.iter().filter_map(with_secret));
     let changed = events.into_iter().filter_map(|envelope| {
         let transition = rows::Transition::of(&envelope);
         let (kind, name, id) = match envelope.event? {
@@ -49,7 +62,13 @@ pub(crate) fn changed_by(events: Vec<Envelope>) -> Vec<ObjectChange> {
         let change = if id == envelope.id { "created" } else { "changed" };
         Some(super::lifecycle::described(ObjectChange::new(kind, name, change), transition))
     });
-    changed.collect()
+    let mut changed = Vec::from_iter(changed);
+    for object in with_secrets {
+        if !changed.iter().any(|known| known.key() == object.key()) {
+            changed.push(object);
+        }
+    }
+    changed
 }
 
 pub(crate) fn kind_of_table(number: u32) -> Option<Kind> {

@@ -119,5 +119,6 @@ pub(crate) fn after(state: &State, now_ms: u64, command: &Command) -> Result<(St
     if let Outcome::Refused(rejected) = after.apply(now_ms, command, &mut changes) {
         return Err(rejected.into());
     }
-    Ok((after, changed_by(changes.events)))
+    let changed = changed_by(&after, changes.events);
+    Ok((after, changed))
 }

@@ -11,17 +11,16 @@ use selvedge_broker_context::auth::Caller;
 use selvedge_broker_context::input::Params;
 use selvedge_broker_context::read::Seen;
 use selvedge_domain::name::{Host, Pattern};
-use selvedge_domain::policy::{self, Context as Circumstances, Principal};
-use selvedge_domain::rows::{
-    Device, Directory, PortRange, PortalToken, Posture, Segment, Transport, User, WebApplication, Workload,
-};
+use selvedge_domain::policy::{self, Context as Circumstances, Outlook, Principal};
+use selvedge_domain::rows::{Directory, PortRange, PortalToken, Segment, Transport, User, WebApplication, Workload};
 use selvedge_domain::segment::{Endpoint, parse_network, transport_name};
 use selvedge_domain::{Id, State as Applied};
 use serde::Deserialize;
 use utoipa::IntoParams;
 
 use super::exits::exit_named;
-use super::explain::{Asked, behind_portal, circumstances, endpoint, in_each_browser, is_phone, of_program, principal};
+use super::explain::{Asked, behind_portal, endpoint, principal};
+use super::situation::{circumstances, in_each_browser, of_program, on_each_device, outlook};
 use crate::Context;
 use crate::api::ROWS_MAX;
 use crate::api::audit::past;
@@ -43,8 +42,7 @@ pub(crate) struct Application {
     at: Option<String>,
 }
 
-/// Lists who can reach an application. Assumes that every user has just signed in. Ignores allow rules with conditions
-/// on source addresses or programs.
+/// Lists who can reach an application, and what that depends on.
 #[utoipa::path(get, path = "/api/v1/reach/who", tag = "policy", params(Application),
     responses((status = 200, body = WhoCan), (status = 404, body = Problem), (status = 422, body = Problem)))]
 pub(crate) async fn who_can(
@@ -68,22 +66,29 @@ pub(crate) async fn who_can(
         let is_published = exit.is_none() && published(&state).contains(&endpoint);
         let mut answer = WhoCan { count: 0, principals: Vec::new() };
         for principal in policy::might_reach(&state, &segments, &indexes.policies, &endpoint) {
-            let reaches =
-                |it| context.decider.decide(&state, principal, &endpoint, &Circumstances { exit, ..it }).allowed;
+            let on = |known| outlook(&context, &state, principal, &endpoint, &Circumstances { exit, ..known });
             let browser = if is_published { in_each_browser(&context, &state, principal) } else { Vec::new() };
             let program = as_program(&context, &state, principal, &endpoint);
             let devices = on_each_device(&context, &state, principal)?;
-            if devices.iter().cloned().chain(browser).chain(program).any(reaches) {
+            let Outlook { allowed_in, depends_on } =
+                Outlook::best(devices.iter().cloned().chain(browser).chain(program).map(on));
+            if let Some(allowed) = allowed_in {
                 answer.count += 1;
                 if answer.principals.len() < ROWS_MAX {
-                    let accounts = accounts(&context, &state, principal, &endpoint, &devices);
-                    answer.principals.push(PrincipalView { accounts, ..view(&state, principal) });
+                    let each = Vec::from_iter(devices.into_iter().chain(has_client(&allowed).then_some(allowed)));
+                    let accounts = accounts(&context, &state, principal, &endpoint, &each);
+                    answer.principals.push(PrincipalView { accounts, depends_on, ..view(&state, principal) });
                 }
             }
         }
         Ok(Json(answer))
     });
     task.await.map_err(|error| Problem::internal(&error))?
+}
+
+/// Browsers get no credentials for servers.
+fn has_client(circumstances: &Circumstances) -> bool {
+    circumstances.client_type != "browser"
 }
 
 /// The accounts that a principal has in any of these circumstances.
@@ -114,45 +119,16 @@ pub(crate) fn granted(
     all.flat_map(|it| it.granted).collect()
 }
 
-/// The circumstances of a principal on each device on which they are logged in; if none of them has the client,
-/// also on one that does and satisfies every posture profile.
-pub(crate) fn on_each_device(
-    context: &Context,
-    state: &Applied,
-    principal: Principal,
-) -> Result<Vec<Circumstances>, Problem> {
-    let user = match principal {
-        Principal::User(user) => user,
-        Principal::Anonymous(_) => return Ok(Vec::new()),
-        Principal::Workload(_) | Principal::Device(_) => {
-            return Ok(vec![circumstances(context, state, principal, None)?]);
-        }
-    };
-    let logins = state.logins_of(user).into_iter().filter(|login| state.user_in(login).is_some());
-    // A user whose only device waits for approval is like one who has none yet.
-    let is_approved = |id: &_| state.by_id::<Device>(*id).is_none_or(|device| !device.unapproved);
-    let devices = Vec::from_iter(logins.filter_map(|login| login.device).filter(is_approved));
-    let mut each = Vec::new();
-    for device in &devices {
-        // The user can sign in again at any time.
-        let strongest = context.decider.indexes(state).policies.strongest_login();
-        let on_device = circumstances(context, state, principal, Some(&device.to_string()))?;
-        each.push(on_device.with_new_login().with_strength(strongest));
-    }
-    if devices.iter().all(|device| is_phone(state, *device)) {
-        let posture = state.rows::<Posture>().map(|row| row.profile.name).collect();
-        each.push(Circumstances { posture, ..circumstances(context, state, principal, None)? });
-    }
-    Ok(each)
-}
-
 /// The circumstances of an anonymous caller, or of a workload that has a token for this endpoint.
 fn as_program(context: &Context, state: &Applied, principal: Principal, endpoint: &Endpoint) -> Option<Circumstances> {
     let is_for_it = |token: &PortalToken| {
         state.by_id::<WebApplication>(token.application).is_some_and(|row| row.endpoint(state).as_ref() == Ok(endpoint))
     };
     let is_program = match principal {
-        Principal::Workload(id) => state.portal_tokens_of(id, past::now_ms(context, state)).iter().any(is_for_it),
+        Principal::Workload(id) => {
+            let tokens = state.portal_tokens_of(id, past::now_ms(context, state));
+            tokens.iter().filter(|token| token.departed_maker(state).is_none()).any(is_for_it)
+        }
         other => matches!(other, Principal::Anonymous(_)),
     };
     is_program.then(|| of_program(context, state, principal, endpoint))
@@ -164,26 +140,21 @@ pub(crate) fn published(state: &Applied) -> BTreeSet<Endpoint> {
 }
 
 pub(crate) fn view(state: &Applied, principal: Principal) -> PrincipalView {
-    match principal {
+    let (id, name, directory) = match principal {
         Principal::User(id) => {
             let user = state.by_id::<User>(id).unwrap_or_default();
             let directory = user.directory.and_then(|id| state.by_id::<Directory>(id)).map(|row| row.name);
-            PrincipalView { id: format!("user/{id}"), name: user.user_name, directory, accounts: Vec::new() }
+            (principal.to_string(), user.user_name, directory)
         }
         Principal::Anonymous(id) => {
             let name = state.by_id::<WebApplication>(id).map(|row| row.spec.name).unwrap_or_default();
-            PrincipalView {
-                id: principal.to_string(),
-                name: format!("anonymous ({name})"),
-                directory: None,
-                accounts: Vec::new(),
-            }
+            (principal.to_string(), format!("anonymous ({name})"), None)
         }
         Principal::Workload(id) | Principal::Device(id) => {
-            let name = state.by_id::<Workload>(id).map(|row| row.name).unwrap_or_default();
-            PrincipalView { id: format!("workload/{id}"), name, directory: None, accounts: Vec::new() }
+            (format!("workload/{id}"), state.by_id::<Workload>(id).map(|row| row.name).unwrap_or_default(), None)
         }
-    }
+    };
+    PrincipalView { id, name, directory, accounts: Vec::new(), depends_on: BTreeSet::new() }
 }
 
 /// Whose access is in question.
@@ -201,7 +172,7 @@ pub(crate) struct Whose {
     at: Option<String>,
 }
 
-/// Lists what a user or workload can reach. Assumes that they have just signed in.
+/// Lists what a user or workload can reach, and what that depends on.
 #[utoipa::path(get, path = "/api/v1/reach/what", tag = "policy", params(Whose),
     responses((status = 200, body = WhatCan), (status = 404, body = Problem)))]
 pub(crate) async fn what_can(
@@ -221,39 +192,42 @@ pub(crate) async fn what_can(
     let task = tokio::task::spawn_blocking(move || {
         let published = published(&state);
         let reaches = |host: &Host, range: &PortRange, exit: Option<Id>| {
-            let (Ok(transport), Ok(port)) = (Transport::try_from(range.transport), u16::try_from(range.first)) else {
-                return false;
-            };
+            let (transport, port) = (Transport::try_from(range.transport).ok()?, u16::try_from(range.first).ok()?);
             let endpoint = Endpoint { host: host.clone(), port, transport };
             let program =
                 published.contains(&endpoint).then(|| as_program(&context, &state, principal, &endpoint)).flatten();
-            let mut each = each.iter().chain(browser.iter().filter(|_| published.contains(&endpoint))).chain(&program);
-            each.any(|it| {
-                context.decider.decide(&state, principal, &endpoint, &Circumstances { exit, ..it.clone() }).allowed
-            })
+            let each = each.iter().chain(browser.iter().filter(|_| published.contains(&endpoint))).chain(&program);
+            let on = |known: &Circumstances| {
+                outlook(&context, &state, principal, &endpoint, &Circumstances { exit, ..known.clone() })
+            };
+            let best = Outlook::best(each.map(on));
+            Some((endpoint, best.allowed_in?, best.depends_on))
         };
         let mut applications = Vec::new();
         for segment in state.rows::<Segment>() {
             let (mut hosts, mut ports) = (BTreeSet::new(), BTreeSet::new());
             let mut own = Vec::new();
+            let mut depends_on = BTreeSet::new();
             let exit = segment.connector_groups.first().copied().filter(|_| segment.exit);
             let mut samples = samples(&segment);
             if samples.is_empty() {
                 samples.extend(policy::sample_hosts(&segment).into_iter().map(|host| ("*".to_owned(), host)));
             }
             for (written, host) in samples {
-                for range in segment.ports.iter().filter(|range| reaches(&host, range, exit)) {
-                    if let (true, Ok(port)) = (own.is_empty() && segment.credential != 0, range.first.try_into()) {
-                        let endpoint = Endpoint { host: host.clone(), port, transport: range.transport() };
+                for range in &segment.ports {
+                    let Some((endpoint, allowed, conditions)) = reaches(&host, range, exit) else { continue };
+                    if own.is_empty() && segment.credential != 0 {
+                        let each = Vec::from_iter(each.iter().cloned().chain(has_client(&allowed).then_some(allowed)));
                         own = accounts(&context, &state, principal, &endpoint, &each);
                     }
+                    depends_on.extend(conditions);
                     hosts.insert(written.clone());
                     ports.insert((range.first, range.last, range.transport));
                 }
             }
             if !hosts.is_empty() {
                 let (hosts, ports) = (hosts.into_iter().collect(), ports.into_iter().map(port_text).collect());
-                applications.push(ReachableView { segment: segment.name, hosts, ports, accounts: own });
+                applications.push(ReachableView { segment: segment.name, hosts, ports, accounts: own, depends_on });
             }
         }
         applications.sort_by(|a, b| a.segment.cmp(&b.segment));

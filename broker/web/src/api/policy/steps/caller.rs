@@ -13,6 +13,7 @@ use selvedge_domain::words::span;
 use selvedge_domain::{Id, State};
 
 use crate::Context;
+use crate::api::policy::situation::as_signed_in;
 
 const NO_EDGE: &str = "not known to this broker, which does not have the role `edge`";
 
@@ -67,13 +68,7 @@ impl CallerSteps<'_> {
                 .with_details(["The results below apply once the user signs in".to_owned()]);
         };
         let text = format!("signed in {place} {} ago", span(circumstances.now_ms.saturating_sub(login.login_ms)));
-        let actual = Circumstances {
-            auth_time_ms: Some(login.login_ms),
-            auth_methods: Vec::new(),
-            auth_levels: Vec::new(),
-            ..circumstances.clone()
-        };
-        let actual = actual.with_login(state, principal.id(), Some(login));
+        let actual = as_signed_in(state, principal.id(), circumstances, login);
         if self.is_allowed && !context.decider.decide(state, principal, endpoint, &actual).allowed {
             let text = format!("{text}, but policy requires a newer or stronger sign-in");
             return AccessStep::failed(StepKind::SignIn, text).with_next("ask the user to sign in again");
@@ -83,7 +78,8 @@ impl CallerSteps<'_> {
 
     fn token(&self, published: &[WebApplication]) -> AccessStep {
         let tokens = self.state.portal_tokens_of(self.principal.id(), self.circumstances.now_ms);
-        match tokens.iter().find(|token| published.iter().any(|it| it.id() == token.application)) {
+        let mut valid = tokens.iter().filter(|token| token.valid_until_ms(self.state) > self.circumstances.now_ms);
+        match valid.find(|token| published.iter().any(|it| it.id() == token.application)) {
             Some(token) => AccessStep::ok(StepKind::Token, format!("portal token `{}` is valid", token.name)),
             None => AccessStep::failed(StepKind::Token, "the caller has no valid portal token for this application"),
         }

@@ -45,6 +45,7 @@ fn in_words(policy: &PolicyTrace) -> String {
         (PolicyOutcome::Applies, _) if policy.effect == "permit" => format!("{name} allows access"),
         (PolicyOutcome::Applies, _) => format!("{name} denies access"),
         (PolicyOutcome::Failed, _) => format!("{name} failed to evaluate"),
+        (_, Some(unmet)) if let Some(words) = unmet.in_words() => format!("{name} does not apply: {words}"),
         (_, Some(unmet)) if ["when", "unless"].contains(&unmet.part.as_str()) => {
             format!("{name} does not apply: {} {}", unmet.part, unmet.text)
         }

@@ -1,0 +1,169 @@
+//! Finds the smallest change that would allow a denied request.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use super::entity::EntityKind;
+use super::explain::Traced;
+use super::subject::Subject;
+use super::template::{PartOf, profiles_in};
+use super::{Explanation, PolicyOutcome, PolicyTrace, Reason, Unmet};
+use crate::segment::Fate;
+
+/// The smallest change that would allow a denied request.
+pub(super) fn change(explanation: &Explanation, subject: Option<&Subject>, traced: &[Traced]) -> Option<String> {
+    let (host, port, transport) = (&explanation.host, explanation.port, &explanation.transport);
+    match &explanation.reason {
+        Reason::Allowed | Reason::Stale | Reason::PrincipalUnknown | Reason::Unanswerable { .. } => None,
+        Reason::PortalOnly => {
+            Some("open it at its portal, or remove `identity_headers` from the web application".into())
+        }
+        Reason::NotForPhones => Some("check `selvedge phone status`".into()),
+        Reason::NoSegment => Some(format!("add `{host}` to an application")),
+        Reason::ApplicationDisabled => {
+            let first = explanation.segments.iter().find(|segment| segment.fate == Fate::Matched)?;
+            Some(format!("enable application `{}`", first.name))
+        }
+        Reason::WrongPort => {
+            let first = explanation.segments.first()?;
+            Some(format!("add {transport} port {port} to application `{}`", first.name))
+        }
+        Reason::PrincipalInactive => Some(format!("activate `{}` in its directory", subject?.name)),
+        Reason::PrincipalRevoked => Some(format!("enrol `{}` again", subject?.name)),
+        Reason::Restored => Some(match subject?.kind {
+            EntityKind::User => {
+                format!("have the directory provision `{}` again, or release the device from quarantine", subject?.name)
+            }
+            _ => format!("release `{}` from quarantine", subject?.name),
+        }),
+        Reason::DeviceRevoked => Some("enrol the device again".into()),
+        Reason::DeviceUnapproved => Some("approve the device with `selvedge device approve`".into()),
+        Reason::PolicyError { policy, .. } => Some(format!("correct policy `{}`", policy.name)),
+        Reason::Forbidden { .. } | Reason::NoPermit => policy_changes(explanation, subject?, traced),
+    }
+}
+
+/// One change for a missing permit, and one for each deny that applies: any of them alone denies the request.
+fn policy_changes(explanation: &Explanation, subject: &Subject, traced: &[Traced]) -> Option<String> {
+    let mut changes = Vec::new();
+    let lacks_permit = explanation.policies_left_out == 0 && !traced.iter().any(Traced::permits);
+    if explanation.reason == Reason::NoPermit || lacks_permit {
+        changes.extend(permit_change(explanation, subject, traced));
+    }
+    let applies = |it: &PolicyTrace| it.deciding || it.outcome == PolicyOutcome::Applies;
+    for deny in traced.iter().filter(|it| it.is_enforced_deny() && applies(&it.trace)) {
+        let name = &deny.trace.policy.name;
+        let change = repair(explanation, &deny.profiles).unwrap_or_else(|| {
+            if explanation.unknown.is_empty() || !explanation.posture.is_empty() {
+                format!("narrow or remove policy `{name}`")
+            } else {
+                format!("provide the unknown facts, or narrow policy `{name}`")
+            }
+        });
+        if !changes.contains(&change) {
+            changes.push(change);
+        }
+    }
+    (!changes.is_empty()).then(|| changes.join("; also "))
+}
+
+/// What to change on the device for one of these profiles.
+fn repair(explanation: &Explanation, asked: &BTreeSet<String>) -> Option<String> {
+    let profile = explanation.posture.iter().find(|profile| asked.contains(&profile.name))?;
+    Some(format!("make the device pass posture check `{}`: {}", profile.name, profile.lacks.join("; ")))
+}
+
+fn permit_change(explanation: &Explanation, subject: &Subject, traced: &[Traced]) -> Option<String> {
+    if subject.kind == EntityKind::Anonymous {
+        let segment = &explanation.segments.first()?.name;
+        return Some(format!("add or widen a policy with `allow: {{anonymous: true, segments: [{segment}]}}`"));
+    }
+    let permits = || traced.iter().filter(|traced| traced.trace.effect == "permit");
+    let one_short = || {
+        permits().filter(|traced| !traced.trace.simulated).filter_map(|traced| match &traced.unmet[..] {
+            [(of, named, unmet)] => Some((&traced.trace.policy, *of, named, unmet)),
+            _ => None,
+        })
+    };
+    let is_denied = |group: &str| {
+        let mut denies = traced.iter().filter(|traced| traced.is_enforced_deny());
+        denies.any(|deny| matches!(&deny.unmet[..], [(of, named, _)] if is_met_by_joining(*of, named, group)))
+    };
+    let into_group = one_short().find_map(|(_, of, named, _)| {
+        let group = missing_group(of, named).filter(|group| subject.kind == EntityKind::User && !is_denied(group))?;
+        if subject.has_disabled_group(group) {
+            return Some(format!("enable group `{group}`"));
+        }
+        Some(format!("add `{}` to group `{group}`", subject.name))
+    });
+    let enforce = || {
+        let simulated = permits().find(|t| t.trace.simulated && t.trace.outcome == PolicyOutcome::Applies)?;
+        Some(format!("enforce policy `{}`, which is simulated", simulated.trace.policy.name))
+    };
+    let meet = || {
+        // Another user or application is no remedy.
+        let is_remedy = |unmet: &Unmet| !unmet.text.contains("resource ") && !unmet.text.starts_with("principal ");
+        one_short().find(|(.., unmet)| is_remedy(unmet)).map(|(policy, of, _, unmet)| match (of, &unmet.words) {
+            (PartOf::Unless, Some(words)) => format!("policy `{}` would allow it unless {words}", policy.name),
+            (_, Some(words)) => format!("policy `{}` would allow it if {words}", policy.name),
+            (PartOf::Unless, None) => {
+                format!("policy `{}` would allow it if this condition were false: {}", policy.name, unmet.text)
+            }
+            _ => format!("policy `{}` would allow it if this condition were true: {}", policy.name, unmet.text),
+        })
+    };
+    let meet_posture = || {
+        one_short().filter(|(_, of, ..)| *of == PartOf::When).find_map(|(_, _, named, _)| {
+            let mut asked = BTreeSet::new();
+            profiles_in(&named["conditions"], &mut asked);
+            repair(explanation, &asked)
+        })
+    };
+    let write = || {
+        let segment = explanation.segments.iter().find(|segment| segment.fate == Fate::Matched)?;
+        Some(format!("add a policy that allows `{}` to access application `{}`", subject.name, segment.name))
+    };
+    let approve = || {
+        one_short().find(|(.., unmet)| unmet.text.contains("approval_age"))?;
+        let segment = explanation.segments.iter().find(|segment| segment.fate == Fate::Matched)?;
+        Some(format!(
+            "have `{}` request access, and an owner of application `{}` approve it",
+            subject.name, segment.name
+        ))
+    };
+    into_group.or_else(enforce).or_else(meet_posture).or_else(approve).or_else(meet).or_else(write)
+}
+
+/// The group that a scope or a condition `principal in Group::"g"` requires.
+fn missing_group(of: PartOf, named: &Value) -> Option<&str> {
+    let entity = match of {
+        PartOf::Principal => {
+            let scope = &named["principal"];
+            scope.get("entity").or_else(|| scope.get("in")?.get("entity"))?
+        }
+        PartOf::When => {
+            let membership = named["conditions"][0]["body"].get("in")?;
+            let about_principal = membership["left"]["Var"] == "principal";
+            about_principal.then(|| membership["right"]["Value"].get("__entity"))??
+        }
+        _ => return None,
+    };
+    (entity["type"] == "Group").then(|| entity["id"].as_str())?
+}
+
+/// Returns true if a scope or condition holds for every member of a group, also as one of several alternatives.
+fn is_met_by_joining(of: PartOf, named: &Value, group: &str) -> bool {
+    fn names(expression: &Value, group: &str) -> bool {
+        let entity = &expression["Value"]["__entity"];
+        let mut elements = expression["Set"].as_array().into_iter().flatten();
+        entity["type"] == "Group" && entity["id"] == group || elements.any(|element| names(element, group))
+    }
+    fn holds(condition: &Value, group: &str) -> bool {
+        match condition.get("||") {
+            Some(either) => holds(&either["left"], group) || holds(&either["right"], group),
+            None => condition["in"]["left"]["Var"] == "principal" && names(&condition["in"]["right"], group),
+        }
+    }
+    missing_group(of, named) == Some(group) || of == PartOf::When && holds(&named["conditions"][0]["body"], group)
+}
