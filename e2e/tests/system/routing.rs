@@ -90,7 +90,15 @@ fn audit_records_are_copied_only_within_their_boundary() {
     let has_copies = |name: &str| {
         std::fs::read_dir(deployment.path(name).join("audit-copies")).is_ok_and(|mut entries| entries.next().is_some())
     };
-    wait("a copy in the same region", || has_copies("b3"));
+    // Without a receiver, only what is recorded after a holder was chosen is copied.
+    let mut longitudes = (0..90).cycle();
+    wait("a copy in the same region", || {
+        let longitude = longitudes.next().unwrap();
+        deployment.apply_lines(&format!(
+            "{{kind: Region, name: here, latitude: 50, longitude: {longitude}, audit_boundary: eu}}"
+        ));
+        has_copies("b3")
+    });
     assert!(!has_copies("b2"));
 }
 

@@ -8,6 +8,7 @@ use std::process::{Command, Output};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustix::process::Signal;
 use selvedge_e2e::hosts::{self, Hosts};
 use selvedge_e2e::network::is_inside;
 use selvedge_e2e::{Deployment, binary, said, sites, text, wait, wait_for};
@@ -113,11 +114,14 @@ fn the_old_keys_convince_no_machine_name_no_successor_and_obtain_no_certificate(
         machines.map(|name| fs::read_to_string(deployment.path(name).join("authorities.json")).expect("a history"))
     };
     let before = histories(&deployment);
+    // The thief works out of the machines' reach: the checkpoint of any of them would halt the copy.
+    SERVICES.iter().for_each(|(kind, _)| deployment.signal(kind, Signal::STOP));
     swap_brokers(&mut deployment);
     deployment.ok(&["context", "use", "test"]);
     let forged = deployment.enrol("workload", "forged", "billing");
     let other_root = deployment.path("other-root.key");
     parsed(&emergency(&deployment, &["--since", "10s", "--without-root-key", "--new-root", text(&other_root)]));
+    SERVICES.iter().for_each(|(kind, _)| deployment.signal(kind, Signal::CONT));
     assert!(!resolve(&deployment, &workload).status.success());
     assert_eq!(histories(&deployment), before);
 
