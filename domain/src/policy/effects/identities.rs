@@ -12,7 +12,9 @@ pub(super) fn compare(sides: [&IndexedState<'_>; 2]) -> Vec<Effect> {
     let mut found = Vec::new();
     let other = |at: usize| sides[1 - at].state;
     for (at, rule) in changed::<JoinRule>(sides) {
-        if !other(at).by_id(rule.id()).is_some_and(|wider| admits_all_of(&wider, &rule)) {
+        // A rule that a restore has made void admits nobody.
+        let counterpart = other(at).by_id::<JoinRule>(rule.id()).filter(|row| !row.is_void(other(at)));
+        if !rule.is_void(sides[at].state) && !counterpart.is_some_and(|wider| admits_all_of(&wider, &rule)) {
             found.push((at, Target::JoinRule(rule.spec.name)));
         }
     }
