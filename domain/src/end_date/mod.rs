@@ -108,13 +108,6 @@ impl User {
     }
 }
 
-impl Policy {
-    /// Returns true for a deny, and for a policy that cannot be read, which denies too.
-    pub fn is_deny(&self) -> bool {
-        !serde_json::from_str::<serde_json::Value>(&self.template).is_ok_and(|it| it["effect"] == "permit")
-    }
-}
-
 impl State {
     /// The end dates of a group's members, by their names in files.
     pub fn member_end_dates(&self, group: &Group) -> BTreeMap<String, String> {

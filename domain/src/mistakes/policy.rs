@@ -2,14 +2,14 @@
 
 use std::ops::RangeInclusive;
 
+use cedar_policy::pst::{BinaryOp, Expr, PatternElem, UnaryOp};
 use ipnet::IpNet;
-use serde_json::Value;
 
 use super::{country, restriction, without_padding};
 use crate::command::CompiledPolicy;
 use crate::id::Id;
 use crate::name::Host;
-use crate::policy::{CLIENT_TYPES, ELSEWHERE, PLATFORMS, context_path};
+use crate::policy::{CLIENT_TYPES, ELSEWHERE, Expression as _, PLATFORMS, Tree, pattern_texts};
 use crate::spec::{Conditions, Expected, Hours, Policy, Rule};
 
 const DAYS: [&str; 7] = ["mondays", "tuesdays", "wednesdays", "thursdays", "fridays", "saturdays", "sundays"];
@@ -22,8 +22,8 @@ pub(super) fn check(policy: &Policy, compiled: Option<&CompiledPolicy>) -> Resul
     }
     policy.tests.iter().try_for_each(test)?;
     // The short form has been translated, so this covers the values of both forms.
-    match compiled.and_then(|compiled| serde_json::from_str::<Value>(&compiled.template).ok()) {
-        Some(template) => comparisons(&template["conditions"]),
+    match compiled.and_then(|compiled| Tree::parse(&compiled.template).ok()) {
+        Some(tree) => tree.nodes().try_for_each(comparison),
         None => Ok(()),
     }
 }
@@ -120,43 +120,40 @@ fn test(expected: &Expected) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks the literals that an expression, in Cedar's JSON form, compares with facts of the context.
-fn comparisons(expression: &Value) -> Result<(), String> {
+/// Checks the literals that an expression compares with facts of the context.
+fn comparison(expression: &Expr) -> Result<(), String> {
+    use BinaryOp::{Contains, ContainsAll, ContainsAny, Eq, Greater, GreaterEq, Less, LessEq, NotEq};
     match expression {
-        Value::Array(items) => items.iter().try_for_each(comparisons),
-        Value::Object(fields) => fields.iter().try_for_each(|(operator, operands)| {
-            let (left, right) = (&operands["left"], &operands["right"]);
-            match operator.as_str() {
-                "==" | "!=" | "contains" | "containsAll" | "containsAny" => {
-                    equal(left, right).and_then(|()| equal(right, left))?;
-                }
-                "<" | "<=" | ">" | ">=" => ordered(left, right).and_then(|()| ordered(right, left))?,
-                "like" if fact(left).as_deref() == Some("observed.host") => host_pattern(&operands["pattern"])?,
-                _ => {}
-            }
-            comparisons(operands)
-        }),
+        Expr::BinaryOp { op: Eq | NotEq | Contains | ContainsAll | ContainsAny, left, right } => {
+            equal(left, right).and_then(|()| equal(right, left))
+        }
+        Expr::BinaryOp { op: Less | LessEq | Greater | GreaterEq, left, right } => {
+            ordered(left, right).and_then(|()| ordered(right, left))
+        }
+        Expr::Like { expr, pattern } if expr.is_context(&["observed", "host"]) => host_pattern(pattern),
         _ => Ok(()),
     }
 }
 
 /// The fact that an expression reads, such as `observed.country`; `local.time` in any time zone.
-fn fact(expression: &Value) -> Option<String> {
-    let access = expression.get(".").unwrap_or(&Value::Null);
-    match context_path(&access["left"]["getTag"]["left"]).as_deref() {
-        Some(["clock", "local"]) => Some(format!("local.{}", access["attr"].as_str()?)),
-        _ => context_path(expression).map(|path| path.join(".")),
+fn fact(expression: &Expr) -> Option<String> {
+    if let Expr::GetAttr { expr, attr } = expression
+        && expr.as_tag().is_some_and(|(owner, _)| owner.is_context(&["clock", "local"]))
+    {
+        return Some(format!("local.{attr}"));
     }
+    expression.context_path().map(|path| path.join("."))
 }
 
-fn equal(read: &Value, literals: &Value) -> Result<(), String> {
+fn equal(read: &Expr, literals: &Expr) -> Result<(), String> {
     let Some(fact) = fact(read) else { return Ok(()) };
-    for literal in literals["Set"].as_array().map_or(std::slice::from_ref(literals), Vec::as_slice) {
-        if let Some(value) = literal["Value"].as_str() {
+    for literal in if literals.as_set().is_some() { literals.operands() } else { vec![literals] } {
+        if let Some(value) = literal.as_text() {
             text(&fact, value)?;
         }
         number(&fact, literal, 0)?;
-        let network = literal["ip"][0]["Value"].as_str().and_then(|text| text.parse::<IpNet>().ok());
+        let Expr::UnaryOp { op: UnaryOp::Ip, expr: written } = literal else { continue };
+        let network = written.as_text().and_then(|text| text.parse::<IpNet>().ok());
         if let Some(network) = network.filter(|network| network.prefix_len() < network.max_prefix_len()) {
             return Err(format!("no address equals the network `{network}`: write `isInRange(ip(\"{network}\"))`"));
         }
@@ -165,7 +162,7 @@ fn equal(read: &Value, literals: &Value) -> Result<(), String> {
 }
 
 /// A bound may lie just outside the values, as in `hour < 24`.
-fn ordered(read: &Value, literal: &Value) -> Result<(), String> {
+fn ordered(read: &Expr, literal: &Expr) -> Result<(), String> {
     fact(read).map_or(Ok(()), |fact| number(&fact, literal, 1))
 }
 
@@ -199,8 +196,8 @@ fn text(fact: &str, value: &str) -> Result<(), String> {
     }
 }
 
-fn number(fact: &str, literal: &Value, margin: i64) -> Result<(), String> {
-    let Some(value) = literal["Value"].as_i64() else { return Ok(()) };
+fn number(fact: &str, literal: &Expr, margin: i64) -> Result<(), String> {
+    let Some(value) = literal.as_integer() else { return Ok(()) };
     let is_in = |range: RangeInclusive<i64>| (range.start() - margin..=range.end() + margin).contains(&value);
     let values = match fact {
         "observed.port" | "port" if !is_in(1..=65_535) => "ports are 1 to 65535",
@@ -212,9 +209,8 @@ fn number(fact: &str, literal: &Value, margin: i64) -> Result<(), String> {
     Err(format!("`{fact}` is never {value}: {values}"))
 }
 
-fn host_pattern(pattern: &Value) -> Result<(), String> {
-    let parts = pattern.as_array().into_iter().flatten();
-    let written: String = parts.map(|part| part["Literal"].as_str().unwrap_or("*")).collect();
+fn host_pattern(pattern: &[PatternElem]) -> Result<(), String> {
+    let written = pattern_texts(pattern).join("*");
     match written.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"*.-_:".contains(&byte)) {
         true => Ok(()),
         false => Err(format!("no host is like `{written}`: write it in lower-case ASCII, with `*` for any text")),

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use cedar_policy::pst::{BinaryOp, Expr, Var};
 use serde_json::Value;
 
 use crate::State;
 use crate::command::ApplyPut;
 use crate::policy::{
-    Account, Effects, context_path, each_restricting, names_now, profiles_in, pushed_names, when_conjuncts,
+    Account, ActionKind, Effects, EntityKind, Expression as _, Tree, each_restricting, names_now, profiles_in,
+    pushed_names,
 };
 use crate::register::{Resolver, Usage, is_same_name};
 use crate::rows::{Directory, HolderKind, Policy, Posture, Segment, SegmentGroup, User};
@@ -136,15 +138,12 @@ pub fn never_evaluated(state: &State, put: &ApplyPut, puts: &[ApplyPut]) -> Opti
             written.name
         ));
     }
-    if !compiled.template.contains("\"assume\"") && !compiled.template.contains("\"account\"") {
-        return None;
-    }
-    let template: Value = serde_json::from_str(&compiled.template).ok()?;
-    if template["effect"] != "forbid" || !needs_account(&template) {
+    let tree = Tree::parse_if(&compiled.template, &["assume", "account"])?.ok()?;
+    if !tree.forbids() || !needs_account(&tree) {
         return None;
     }
     let wrong = |why: String| Some(format!("policy `{}`: {why}", written.name));
-    if actions(&template).is_some_and(|actions| !actions.contains(&"assume")) {
+    if !tree.actions().is_empty() && !tree.actions().iter().any(|action| ActionKind::Assume.is(action)) {
         return wrong("only the action `assume` has an account: write `action == Action::\"assume\"`".to_owned());
     }
 
@@ -153,7 +152,7 @@ pub fn never_evaluated(state: &State, put: &ApplyPut, puts: &[ApplyPut]) -> Opti
         _ => None,
     }));
     let kept = |row: &Segment| !given.iter().any(|segment| is_same_name(&segment.name, &row.name));
-    let effects = Effects::of_json(&template);
+    let effects = Effects::of_tree(&tree);
     let mut groups = Vec::new();
     let mut names_application = false;
     for (_, reference) in compiled.references.iter().enumerate().filter(|(at, _)| !effects.admits(*at)) {
@@ -219,18 +218,14 @@ pub(super) fn unknown_in_conditions(state: &State, template: &str) -> Vec<(NameK
 
 fn in_conditions(template: &str) -> BTreeSet<(NameKind, String)> {
     let mut names = BTreeSet::new();
+    let Some(Ok(tree)) = Tree::parse_if(template, &["hasTag", "posture"]) else { return names };
     // The claims of workloads are up to their issuers.
-    let reads_attributes = template.contains("\"hasTag\"") && !template.contains("\"Workload\"");
-    // Most policies read neither, and are not parsed.
-    if !reads_attributes && !template.contains("\"posture\"") {
-        return names;
-    }
-    each_restricting(&serde_json::from_str(template).unwrap_or_default(), &mut |expression| {
-        let tag = &expression["hasTag"];
-        if reads_attributes && tag["left"]["Var"] == "principal" {
-            names.extend(tag["right"]["Value"].as_str().map(|name| (NameKind::Attribute, name.to_owned())));
+    let is_about_users = !tree.names_kind(EntityKind::Workload);
+    each_restricting(&tree, &mut |expression| {
+        if is_about_users && let Some((BinaryOp::HasTag, Expr::Var(Var::Principal), name)) = expression.as_binary() {
+            names.extend(name.as_text().map(|name| (NameKind::Attribute, name.to_owned())));
         }
-        if ["contains", "containsAll", "containsAny"].iter().any(|operator| expression.get(operator).is_some()) {
+        if expression.as_containment().is_some() {
             let mut profiles = BTreeSet::new();
             profiles_in(expression, &mut profiles);
             names.extend(profiles.into_iter().map(|name| (NameKind::Posture, name)));
@@ -266,25 +261,13 @@ fn creates(state: &State, object: &Object, kind: NameKind, name: &str) -> bool {
 }
 
 /// Returns true if a policy can only match a request for an account.
-fn needs_account(template: &Value) -> bool {
-    let is_assume = |side: &Value| side["Value"]["__entity"]["id"] == "assume";
-    let requires_it = |condition: &Value| {
-        let (has, equal) = (&condition["has"], &condition["=="]);
-        (has["attr"] == "account" && context_path(&has["left"]).is_some_and(|path| path.is_empty()))
-            || is_assume(&equal["left"])
-            || is_assume(&equal["right"])
+fn needs_account(policy: &Tree) -> bool {
+    let is_assume = |side: &Expr| side.as_entity().is_some_and(|uid| ActionKind::Assume.is(uid));
+    let requires_it = |condition: &Expr| match condition.as_binary() {
+        Some((BinaryOp::Eq, left, right)) => is_assume(left) || is_assume(right),
+        _ => condition.tested_path().is_some_and(|path| path == ["account"]),
     };
-    actions(template).is_some_and(|actions| actions == ["assume"]) || when_conjuncts(template).any(requires_it)
-}
-
-/// The actions in a policy's scope; none for any.
-fn actions(template: &Value) -> Option<Vec<&str>> {
-    let scope = &template["action"];
-    let entities = match scope.get("entity") {
-        Some(entity) => std::slice::from_ref(entity),
-        None => scope["entities"].as_array()?.as_slice(),
-    };
-    Some(entities.iter().filter_map(|entity| entity["id"].as_str()).collect())
+    policy.is_only_about(ActionKind::Assume) || policy.requirements().any(requires_it)
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::entitlement::{port_edges, sample_hosts, segments_of};
 use super::entity::EntityKind;
-use super::index::{Loaded, Scope};
+use super::loaded::{Loaded, Scope};
 use super::subject::Subject;
 use super::{PolicyIndex, Principal};
 use crate::Id;

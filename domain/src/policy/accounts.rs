@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::index::Loaded;
+use super::loaded::Loaded;
 use super::subject::Subject;
 use super::{Context, PolicyIndex, Principal, Request, Verdict, decide};
 use crate::rows::Segment;

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::entity::EntityKind;
-use super::index::{Loaded, Scope};
+use super::loaded::{Loaded, Scope};
 use super::reach::members;
 use super::{PolicyIndex, Principal};
 use crate::decide::policy::delegation::destinations::{DestinationSet, Destinations};

@@ -13,11 +13,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Value, json};
+use cedar_policy::pst::{BinaryOp, EntityUID, Expr, NonEmpty, Var};
 
+use super::entity::EntityKind;
+use super::expression::{Expression as _, attribute, binary, boolean, choice, entity, not, set, text};
 use super::fact::{PATHS, attribute_path};
-use super::template::context_path;
-use crate::rows::HolderKind;
+use super::tree::{Clause, Constraint, Tree};
 use crate::{Id, phone};
 
 /// The attribute of the context that has the names of the unknown facts.
@@ -32,41 +33,57 @@ const NESTED_MAX: usize = 6;
 /// The namesakes of the users, groups and workloads in a policy, by their entity IDs.
 pub(super) type Namesakes = BTreeMap<String, Vec<Id>>;
 
-/// Rewrites a policy in Cedar's JSON form. `forbids` is true if it takes access away where it applies.
-pub(super) fn rewrite(policy: &Value, forbids: bool, namesakes: &Namesakes) -> Value {
+/// Rewrites a policy. `forbids` is true if it takes access away where it applies.
+pub(super) fn rewrite(policy: &Tree, forbids: bool, namesakes: &Namesakes) -> Tree {
     let mut policy = policy.clone();
-    let mut clauses = Vec::new();
     if forbids {
         // A scope cannot be widened, but a condition can.
-        let moved = ["principal", "resource"].into_iter().filter_map(|variable| take_scope(&mut policy, variable));
-        clauses.extend(moved.map(|body| json!({ "kind": "when", "body": body })));
+        let moved =
+            [take_scope(&mut policy.principal, Var::Principal), take_scope(&mut policy.resource, Var::Resource)];
+        policy.clauses.splice(..0, moved.into_iter().flatten().map(|body| Clause { is_exception: false, body }));
     }
-    clauses.extend(policy["conditions"].as_array().into_iter().flatten().cloned());
-    for clause in &mut clauses {
-        clause["body"] = condition(&clause["body"], forbids != (clause["kind"] == "unless"), namesakes);
+    for clause in &mut policy.clauses {
+        clause.body = condition(&clause.body, forbids != clause.is_exception, namesakes);
     }
-    policy["conditions"] = clauses.into();
     policy
 }
 
 /// The facts that an expression reads, of those that can be unknown.
-pub(super) fn facts_in(expression: &Value) -> BTreeSet<String> {
-    let mut facts = BTreeSet::new();
-    scan(expression, &mut facts);
-    facts
+pub(super) fn facts_in(expression: &Expr) -> BTreeSet<String> {
+    let known = |path: &[&str], with_parts: bool| {
+        let is_read = |known: &&str| {
+            let known: Vec<&str> = known.split('.').collect();
+            path.starts_with(&known) || (with_parts && known.starts_with(path))
+        };
+        PATHS.into_iter().filter(is_read).map(str::to_owned).collect()
+    };
+    if let Some(path) = expression.context_path() {
+        return known(&path, true);
+    }
+    if let Some(path) = expression.tested_path() {
+        return known(&path, false);
+    }
+    let tag = expression.as_tag().filter(|(owner, _)| owner.context_path().is_none());
+    let own = tag.and_then(|(_, name)| name.as_text()).map(attribute_path);
+    expression.operands().into_iter().flat_map(facts_in).chain(own).collect()
 }
 
 /// The simple conditions of a policy that can grant access if they are met.
-pub(crate) fn granting(clauses: &Value, forbids: bool) -> Vec<&Value> {
-    let clauses = clauses.as_array().into_iter().flatten();
-    let mut open: Vec<_> = clauses.map(|clause| (&clause["body"], forbids != (clause["kind"] == "unless"))).collect();
+pub(super) fn granting(policy: &Tree) -> Vec<&Expr> {
+    let mut open =
+        Vec::from_iter(policy.clauses.iter().map(|clause| (&clause.body, policy.forbids() != clause.is_exception)));
     let mut found = Vec::new();
     while let Some((expression, takes_away)) = open.pop() {
-        match expression.as_object().and_then(|fields| fields.iter().next()).map(|(name, it)| (name.as_str(), it)) {
-            Some(("&&" | "||", both)) => open.extend([(&both["left"], takes_away), (&both["right"], takes_away)]),
-            Some(("!", operand)) => open.push((&operand["arg"], !takes_away)),
-            Some(("==" | "!=" | "if-then-else", _)) => found.push(expression),
-            _ => found.extend((!takes_away).then_some(expression)),
+        open.extend(expression.as_negation().map(|negated| (negated, !takes_away)));
+        match expression {
+            Expr::BinaryOp { op: BinaryOp::And | BinaryOp::Or, left, right } => {
+                open.extend([(&**left, takes_away), (&**right, takes_away)]);
+            }
+            Expr::BinaryOp { op: BinaryOp::Eq | BinaryOp::NotEq, .. } | Expr::IfThenElse { .. } => {
+                found.push(expression)
+            }
+            _ if takes_away || expression.as_negation().is_some() => {}
+            _ => found.push(expression),
         }
     }
     found
@@ -78,239 +95,168 @@ pub(super) fn folded(value: &str) -> String {
 }
 
 /// Removes `in` from a scope, and returns it as a condition.
-fn take_scope(policy: &mut Value, variable: &str) -> Option<Value> {
-    let scope = &mut policy[variable];
-    let entity = match scope["op"].as_str()? {
-        op if op == "in" || (op == "==" && is_holder(&scope["entity"])) => {
-            std::mem::replace(scope, json!({ "op": "All" }))["entity"].take()
-        }
-        "is" => scope.as_object_mut()?.remove("in")?["entity"].take(),
-        _ => return None,
-    };
-    Some(json!({ "in": { "left": { "Var": variable }, "right": { "Value": { "__entity": entity } } } }))
+fn take_scope(constraint: &mut Constraint, variable: Var) -> Option<Expr> {
+    let is_exact = constraint.is_exact;
+    let parent = constraint.entity.take_if(|uid| !is_exact || is_holder(uid))?;
+    constraint.is_exact = false;
+    Some(binary(BinaryOp::In, Expr::Var(variable), entity(parent)))
 }
 
-fn condition(expression: &Value, takes_away: bool, namesakes: &Namesakes) -> Value {
-    let Some((operator, operands)) = expression.as_object().and_then(|fields| fields.iter().next()) else {
-        return expression.clone();
-    };
-    let inner = |name: &str| condition(&operands[name], takes_away, namesakes);
-    match operator.as_str() {
-        "&&" | "||" => json!({ operator: { "left": inner("left"), "right": inner("right") } }),
-        "!" => json!({ "!": { "arg": condition(&operands["arg"], !takes_away, namesakes) } }),
-        "!=" => json!({ "!": { "arg": condition(&json!({ "==": operands }), !takes_away, namesakes) } }),
-        "==" if operands["right"]["Value"].is_boolean() => {
-            compared(&operands["left"], &operands["right"], takes_away, namesakes)
+fn condition(expression: &Expr, takes_away: bool, namesakes: &Namesakes) -> Expr {
+    use BinaryOp::{And, Eq, NotEq, Or};
+    let inner = |operand: &Expr| condition(operand, takes_away, namesakes);
+    let negated = |operand: &Expr| not(condition(operand, !takes_away, namesakes));
+    if let Some(operand) = expression.as_negation() {
+        return negated(operand);
+    }
+    if let Expr::IfThenElse { cond, then_expr, else_expr } = expression {
+        if !is_shallow(cond) {
+            return guarded(cond, choice(Expr::clone(cond), inner(then_expr), inner(else_expr)), takes_away);
         }
-        "==" if operands["left"]["Value"].is_boolean() => {
-            compared(&operands["right"], &operands["left"], takes_away, namesakes)
+        let then = binary(And, Expr::clone(cond), Expr::clone(then_expr));
+        return inner(&binary(Or, then, binary(And, not(Expr::clone(cond)), Expr::clone(else_expr))));
+    }
+    match expression.as_binary() {
+        Some((op @ (And | Or), left, right)) => binary(op, inner(left), inner(right)),
+        Some((NotEq, left, right)) => negated(&binary(Eq, left.clone(), right.clone())),
+        Some((Eq, operand, literal) | (Eq, literal, operand)) if literal.as_boolean().is_some() => {
+            if literal.as_boolean() == Some(true) { inner(operand) } else { negated(operand) }
         }
-        "==" if [&operands["left"], &operands["right"]].into_iter().any(is_condition) && is_shallow(operands) => {
-            let otherwise = json!({ "!": { "arg": operands["right"] } });
-            let choice = json!({ "if": operands["left"], "then": operands["right"], "else": otherwise });
-            condition(&json!({ "if-then-else": choice }), takes_away, namesakes)
+        Some((Eq, left, right))
+            if (is_condition(left) || is_condition(right)) && is_shallow(left) && is_shallow(right) =>
+        {
+            inner(&choice(left.clone(), right.clone(), not(right.clone())))
         }
-        "if-then-else" if is_shallow(&operands["if"]) => {
-            let both = |left: &Value, right: &str| json!({ "&&": { "left": left, "right": operands[right] } });
-            let otherwise = json!({ "!": { "arg": operands["if"] } });
-            condition(
-                &json!({ "||": { "left": both(&operands["if"], "then"), "right": both(&otherwise, "else") } }),
-                takes_away,
-                namesakes,
-            )
+        Some((op, passed, asked)) if expression.as_containment().is_some() && passed.is_context(&["posture"]) => {
+            let profiles = if takes_away { of_context(POSSIBLE_POSTURE) } else { passed.clone() };
+            guarded(asked, binary(op, profiles, asked.clone()), takes_away)
         }
-        "if-then-else" => {
-            let choice = json!({ operator: { "if": operands["if"], "then": inner("then"), "else": inner("else") } });
-            guarded(&operands["if"], choice, takes_away)
+        _ if takes_away => {
+            let widened = widened(expression).unwrap_or_else(|| expression.clone());
+            guarded(expression, or_phone(or_heirs(widened, namesakes)), takes_away)
         }
-        "contains" | "containsAll" | "containsAny" if context_path(&operands["left"]) == Some(vec!["posture"]) => {
-            let profiles = if takes_away { of_context(POSSIBLE_POSTURE) } else { operands["left"].clone() };
-            let asked = json!({ operator: { "left": profiles, "right": operands["right"] } });
-            guarded(&operands["right"], asked, takes_away)
-        }
-        _ => {
-            let widened = takes_away.then(|| widened(operator, operands)).flatten();
-            let widened = widened.unwrap_or_else(|| expression.clone());
-            guarded(expression, if takes_away { or_phone(or_heirs(widened, namesakes)) } else { widened }, takes_away)
-        }
+        _ => guarded(expression, expression.clone(), takes_away),
     }
 }
 
 /// A condition that is also met by the namesakes and heirs of the users, groups and workloads in it.
-fn or_heirs(expression: Value, namesakes: &Namesakes) -> Value {
-    fn collect<'a>(value: &'a Value, holders: &mut Vec<&'a Value>) {
-        match value {
-            Value::Object(fields) => match fields.get("__entity") {
-                Some(entity) => holders.extend((is_holder(entity) && entity["id"] != WIDER).then_some(entity)),
-                None => fields.values().for_each(|field| collect(field, holders)),
-            },
-            Value::Array(items) => items.iter().for_each(|item| collect(item, holders)),
-            _ => {}
-        }
-    }
-    let mut holders = Vec::new();
-    collect(&expression, &mut holders);
+fn or_heirs(expression: Expr, namesakes: &Namesakes) -> Expr {
+    let named = expression.nodes().filter_map(Expr::as_entity);
+    let holders = Vec::from_iter(named.filter(|uid| is_holder(uid) && uid.eid != WIDER).cloned());
     if holders.is_empty() {
         return expression;
     }
-    let literal = |kind: &Value, id: Value| json!({ "Value": { "__entity": { "type": kind, "id": id } } });
     let mut others = Vec::new();
     for holder in &holders {
-        let ids = holder["id"].as_str().and_then(|id| namesakes.get(id)).into_iter().flatten();
-        others.extend(ids.map(|id| literal(&holder["type"], id.to_string().into())));
+        let ids = namesakes.get(holder.eid.as_str()).into_iter().flatten();
+        others.extend(ids.map(|id| entity(EntityUID { ty: holder.ty.clone(), eid: id.to_string().into() })));
     }
-    let all = holders.iter().map(|holder| literal(&holder["type"], holder["id"].clone())).chain(others.iter().cloned());
-    let principal = json!({ "Var": "principal" });
-    let mut inherits = json!({ "in": { "left": wider(&principal), "right": { "Set": Vec::from_iter(all) } } });
+    let all = set(holders.into_iter().map(entity).chain(others.iter().cloned()));
+    let mut inherits = binary(BinaryOp::In, entity(EntityKind::User.entity(WIDER)), all);
     if !others.is_empty() {
-        inherits =
-            json!({ "||": { "left": inherits, "right": { "in": { "left": principal, "right": { "Set": others } } } } });
+        inherits = binary(BinaryOp::Or, inherits, binary(BinaryOp::In, Expr::Var(Var::Principal), set(others)));
     }
-    json!({ "||": { "left": expression, "right": inherits } })
+    binary(BinaryOp::Or, expression, inherits)
 }
 
-fn is_holder(entity: &Value) -> bool {
-    entity["type"].as_str().and_then(HolderKind::of).is_some()
+fn is_holder(uid: &EntityUID) -> bool {
+    EntityKind::of(&uid.ty).is_some_and(EntityKind::is_holder)
 }
 
 /// A condition that a phone also meets if a client or a browser would. Like a client it reaches any port, and like a browser it
 /// proves nothing about its device.
-fn or_phone(expression: Value) -> Value {
-    fn substitute(value: &mut Value, client_type: &str) {
-        match value {
-            _ if context_path(value) == Some(vec!["observed", "client_type"]) => {
-                *value = json!({ "Value": client_type })
-            }
-            Value::Object(fields) => fields.values_mut().for_each(|field| substitute(field, client_type)),
-            Value::Array(items) => items.iter_mut().for_each(|item| substitute(item, client_type)),
-            _ => {}
-        }
-    }
-    let [client, browser] = ["client", "browser"].map(|client_type| {
-        let mut variant = expression.clone();
-        substitute(&mut variant, client_type);
-        variant
-    });
-    if client == expression {
+fn or_phone(expression: Expr) -> Expr {
+    const FIELD: &str = "client_type";
+    let is_client_type = |node: &Expr| node.is_context(&["observed", FIELD]);
+    if !expression.nodes().any(is_client_type) {
         return expression;
     }
-    let field = json!({ "left": of_context("observed"), "attr": "client_type" });
-    let is_phone = json!({ "&&": {
-        "left": { "has": field },
-        "right": { "==": { "left": { ".": field }, "right": { "Value": phone::CLIENT_TYPE } } },
-    } });
-    let any = json!({ "contains": { "left": { "Set": [expression, client, browser] }, "right": { "Value": true } } });
-    json!({ "if-then-else": { "if": is_phone, "then": any, "else": expression } })
+    let [client, browser] = ["client", "browser"]
+        .map(|client_type| expression.replaced(&mut |node| is_client_type(node).then(|| text(client_type))));
+    let is_phone = binary(
+        BinaryOp::And,
+        Expr::HasAttr { expr: of_context("observed").into(), attrs: NonEmpty::new(FIELD.into()) },
+        binary(BinaryOp::Eq, attribute(of_context("observed"), FIELD), text(phone::CLIENT_TYPE)),
+    );
+    let any = binary(BinaryOp::Contains, set([expression.clone(), client, browser]), boolean(true));
+    choice(is_phone, any, expression)
 }
 
-fn is_condition(expression: &Value) -> bool {
-    ["&&", "||", "!", "==", "!=", "in", "is", "contains", "containsAll", "containsAny"]
-        .iter()
-        .any(|operator| expression.get(operator).is_some())
+fn is_condition(expression: &Expr) -> bool {
+    use BinaryOp::{And, Eq, In, NotEq, Or};
+    matches!(expression, Expr::BinaryOp { op: And | Or | Eq | NotEq | In, .. } | Expr::Is { .. })
+        || expression.as_negation().is_some()
+        || expression.as_containment().is_some()
 }
 
 /// Returns true if an expression can be written twice without making the policy too large.
-fn is_shallow(expression: &Value) -> bool {
-    fn depth(value: &Value) -> usize {
-        let Some(fields) = value.as_object() else { return 0 };
-        let doubles = |operator: &str| usize::from(["if-then-else", "==", "!="].contains(&operator));
-        fields.iter().map(|(operator, operands)| doubles(operator) + depth(operands)).max().unwrap_or(0)
+fn is_shallow(expression: &Expr) -> bool {
+    fn depth(expression: &Expr) -> usize {
+        let inner = || expression.operands().into_iter().map(depth).max().unwrap_or(0);
+        match expression {
+            // Elements are not rewritten.
+            Expr::Set(_) => 0,
+            Expr::IfThenElse { .. } | Expr::BinaryOp { op: BinaryOp::Eq | BinaryOp::NotEq, .. } => 1 + inner(),
+            _ => inner(),
+        }
     }
     depth(expression) <= NESTED_MAX
 }
 
-/// A condition that is compared with `true` or `false`.
-fn compared(expression: &Value, literal: &Value, takes_away: bool, namesakes: &Namesakes) -> Value {
-    if literal["Value"] == true {
-        condition(expression, takes_away, namesakes)
-    } else {
-        json!({ "!": { "arg": condition(expression, !takes_away, namesakes) } })
-    }
-}
-
 /// `expression`, unless `reading` reads an unknown fact.
-fn guarded(reading: &Value, expression: Value, takes_away: bool) -> Value {
-    let facts: Vec<Value> = facts_in(reading).into_iter().map(|fact| json!({ "Value": fact })).collect();
+fn guarded(reading: &Expr, expression: Expr, takes_away: bool) -> Expr {
+    let facts = facts_in(reading);
     if facts.is_empty() {
         return expression;
     }
-    let is_unknown = json!({ "containsAny": { "left": of_context(UNKNOWN), "right": { "Set": facts } } });
-    json!({ "if-then-else": { "if": is_unknown, "then": { "Value": takes_away }, "else": expression } })
+    let is_unknown = binary(BinaryOp::ContainsAny, of_context(UNKNOWN), set(facts.iter().map(|fact| text(fact))));
+    choice(is_unknown, boolean(takes_away), expression)
 }
 
 /// A condition that is met whenever this one is, and in doubtful cases too; none if there are no such cases.
-fn widened(operator: &str, operands: &Value) -> Option<Value> {
-    let (left, right) = (&operands["left"], &operands["right"]);
-    let within = |parents: &Value| {
-        // `or_heirs` widens the principal.
-        let wider = wider(left).filter(|_| left["Var"] == "resource")?;
-        Some(json!({ "||": {
-            "left": { "in": { "left": left, "right": parents } },
-            "right": { "in": { "left": wider, "right": parents } },
-        } }))
+fn widened(expression: &Expr) -> Option<Expr> {
+    use BinaryOp::{And, Contains, ContainsAll, ContainsAny, Eq, GetTag, In, Or};
+    // `or_heirs` widens the principal.
+    let within = |member: &Expr, parents: &Expr| {
+        let Expr::Var(Var::Resource) = member else { return None };
+        Some(binary(Or, binary(In, member.clone(), parents.clone()), binary(In, wider(member)?, parents.clone())))
     };
-    match operator {
-        "in" => within(right),
-        "is" => {
-            let is = json!({ "is": { "left": left, "entity_type": operands["entity_type"] } });
-            Some(json!({ "&&": { "left": is, "right": within(operands.get("in")?)? } }))
-        }
-        "contains" | "containsAll" | "containsAny" | "=="
-            if [left, right].iter().any(|it| it["getTag"].is_object()) =>
+    if let Expr::Is { expr, entity_type, in_expr: Some(parents) } = expression {
+        let is = Expr::Is { expr: expr.clone(), entity_type: entity_type.clone(), in_expr: None };
+        return Some(binary(And, is, within(expr, parents)?));
+    }
+    let is_attribute = |operand: &Expr| matches!(operand, Expr::BinaryOp { op: GetTag, .. });
+    match expression.as_binary()? {
+        (In, member, parents) => within(member, parents),
+        (op @ (Contains | ContainsAll | ContainsAny | Eq), left, right)
+            if is_attribute(left) || is_attribute(right) =>
         {
-            Some(json!({ operator: { "left": fold(left)?, "right": fold(right)? } }))
+            Some(binary(op, fold(left)?, fold(right)?))
         }
         _ => None,
     }
 }
 
 /// The entity that stands for `principal` or `resource` where access is taken away.
-fn wider(variable: &Value) -> Option<Value> {
-    let kind = match variable["Var"].as_str()? {
-        "principal" => "User",
-        "resource" => "Endpoint",
-        _ => return None,
-    };
-    Some(json!({ "Value": { "__entity": { "type": kind, "id": WIDER } } }))
+fn wider(variable: &Expr) -> Option<Expr> {
+    match variable {
+        Expr::Var(Var::Principal) => Some(entity(EntityKind::User.entity(WIDER))),
+        Expr::Var(Var::Resource) => Some(entity(EntityKind::Endpoint.entity(WIDER))),
+        _ => None,
+    }
 }
 
 /// An attribute of the principal, a text or a set of texts, in folded form; none for anything else.
-fn fold(operand: &Value) -> Option<Value> {
-    if let Some(tag) = operand.get("getTag") {
-        return Some(json!({ "getTag": { "left": wider(&tag["left"])?, "right": tag["right"] } }));
-    }
-    match operand["Set"].as_array() {
-        Some(items) => Some(json!({ "Set": items.iter().map(fold).collect::<Option<Vec<_>>>()? })),
-        None => Some(json!({ "Value": folded(operand["Value"].as_str()?) })),
+fn fold(operand: &Expr) -> Option<Expr> {
+    match operand {
+        Expr::BinaryOp { op: BinaryOp::GetTag, left, right } => {
+            Some(binary(BinaryOp::GetTag, wider(left)?, Expr::clone(right)))
+        }
+        Expr::Set(items) => Some(set(items.iter().map(|item| fold(item)).collect::<Option<Vec<_>>>()?)),
+        _ => Some(text(&folded(operand.as_text()?))),
     }
 }
 
-fn of_context(attribute: &str) -> Value {
-    json!({ ".": { "left": { "Var": "context" }, "attr": attribute } })
-}
-
-fn scan(value: &Value, facts: &mut BTreeSet<String>) {
-    let mut add = |path: &[&str], with_parts: bool| {
-        let is_read = |known: &&str| {
-            let known: Vec<&str> = known.split('.').collect();
-            path.starts_with(&known) || (with_parts && known.starts_with(path))
-        };
-        facts.extend(PATHS.into_iter().filter(is_read).map(str::to_owned));
-    };
-    if let Some(path) = context_path(value) {
-        return add(&path, true);
-    }
-    if let Some(mut path) = value.get("has").and_then(|has| context_path(&has["left"])) {
-        let attribute = &value["has"]["attr"];
-        let several = attribute.as_array().into_iter().flatten().filter_map(Value::as_str);
-        path.extend(attribute.as_str().into_iter().chain(several));
-        return add(&path, false);
-    }
-    let tag = value.get("getTag").or_else(|| value.get("hasTag")).filter(|tag| context_path(&tag["left"]).is_none());
-    facts.extend(tag.and_then(|tag| tag["right"]["Value"].as_str()).map(attribute_path));
-    match value {
-        Value::Object(fields) => fields.values().for_each(|field| scan(field, facts)),
-        Value::Array(items) => items.iter().for_each(|item| scan(item, facts)),
-        _ => {}
-    }
+fn of_context(name: &str) -> Expr {
+    attribute(Expr::Var(Var::Context), name)
 }

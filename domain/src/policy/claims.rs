@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::{Context, Fact};
-use crate::rows::{Directory, Login, User};
+use super::{Context, Fact, Principal};
+use crate::rows::{Directory, JoinRule, Login, User};
 use crate::state::{State, Unnamed};
 
 /// The claim that has names or IDs of groups.
@@ -42,6 +42,21 @@ pub(super) fn of(
         Some((name, values))
     };
     names.into_iter().filter_map(value).collect()
+}
+
+/// Returns true if the principal's next sign-in or join can decide what this attribute is.
+pub(super) fn is_from_token(state: &State, principal: Principal, name: &str) -> bool {
+    if let Principal::Workload(id) = principal {
+        return state.rows::<JoinRule>().any(|rule| rule.target == id);
+    }
+    let Some(user) = state.by_id::<User>(principal.id()) else { return false };
+    let Some(directory) = user.directory.and_then(|id| state.by_id::<Directory>(id)) else { return false };
+    let is_pushed = || match is_groups(name) {
+        true => state.first_pushed_group(directory.id()).is_some(),
+        false => !of(state, &user, &Context::default(), Some(&[name.to_owned()].into())).is_empty(),
+    };
+    let mut claimed = directory.login.iter().flat_map(|provider| provider.claims.keys());
+    claimed.any(|claim| claim.eq_ignore_ascii_case(name)) && !is_pushed()
 }
 
 /// Names of the attributes that a directory has pushed for `before`, and no longer for `after`.

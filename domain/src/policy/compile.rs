@@ -3,10 +3,12 @@ use std::collections::BTreeMap;
 use cedar_policy::{ActionConstraint, Policy, PolicyId, PolicySet, ValidationMode, ValidationWarning};
 
 use super::nesting::{BRACKETS_DEPTH_MAX, OPERATORS_MAX, is_shallow};
+use super::reads::{is_about_accounts, unknown_tag};
 use super::schema::{DEREFERENCES_MAX, TALK_VALIDATOR, VALIDATOR};
 use super::short;
 use super::talk::TALK;
-use super::template::{REFERENCED_KINDS, each_entity, unknown_tag};
+use super::template::{REFERENCED_KINDS, each_entity};
+use super::tree::Tree;
 use crate::command::{CompiledPolicy, PolicyReference};
 use crate::limits::POLICY_BYTES_MAX;
 use crate::spec;
@@ -118,15 +120,6 @@ pub fn compile(policy: &spec::Policy) -> Result<CompiledPolicy, Error> {
 
     let too_deep = || Error::TooDeep { name: name() };
     let mut template = parsed.to_json().map_err(|error| Error::Syntax { name: name(), message: error.to_string() })?;
-    if let Some(message) = unknown_tag(&template["conditions"]) {
-        return Err(Error::Invalid { name: name(), message });
-    }
-    if template["effect"] == "permit" && super::is_about_accounts(&template) && policy.allow.is_none() {
-        return Err(Error::Short {
-            name: name(),
-            message: "accounts can only be allowed by `allow` with `accounts`".into(),
-        });
-    }
     let mut numbers: BTreeMap<(String, String), usize> = BTreeMap::new();
     let mut references = Vec::new();
     each_entity(&mut template, too_deep, |kind, id| {
@@ -156,6 +149,16 @@ pub fn compile(policy: &spec::Policy) -> Result<CompiledPolicy, Error> {
     if let Some(uid) = unbound {
         let (kind, id) = (uid.type_name().to_string(), uid.id().unescaped().to_string());
         return Err(Error::Entity { name: name(), kind, id });
+    }
+    let tree = Tree::of(back).map_err(|error| Error::Invalid { name: name(), message: error.to_string() })?;
+    if let Some(message) = unknown_tag(&tree) {
+        return Err(Error::Invalid { name: name(), message });
+    }
+    if !tree.forbids() && is_about_accounts(&tree) && policy.allow.is_none() {
+        return Err(Error::Short {
+            name: name(),
+            message: "accounts can only be allowed by `allow` with `accounts`".into(),
+        });
     }
     Ok(CompiledPolicy { template, references })
 }

@@ -1,13 +1,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use cedar_policy::pst::{Expr, Var};
 use cedar_policy::{ExpressionConstructionError, RestrictedExpression};
 use serde::{Deserialize, Serialize};
 
 use super::Fact;
 use super::cautious::{POSSIBLE_POSTURE, UNKNOWN};
 use super::evaluate::clocks_uid;
-use super::template::Tags;
+use super::expression::Expression as _;
+use super::reads::Tags;
+use super::tree::Tree;
 use crate::id::Id;
 use crate::segment::{Endpoint, Matched, transport_name};
 
@@ -127,22 +130,16 @@ pub(super) enum Reads {
 }
 
 impl Reads {
-    /// Errs on the side of more: any text in the policy's JSON form counts as the name of an attribute.
-    pub fn of(policy: &serde_json::Value) -> Self {
-        use serde_json::Value;
-        let named = |text: &str| match text {
-            "observed" | "clock" | "attested" | "claimed" => Self::All,
-            "context" => Self::NoRecords,
+    /// Errs on the side of more: an attribute counts whatever its owner is.
+    pub fn of(policy: &Tree) -> Self {
+        let is_record = |name: &str| ["observed", "clock", "attested", "claimed"].contains(&name);
+        let read_by = |node: &Expr| match node {
+            Expr::Var(Var::Context) => Self::NoRecords,
+            Expr::Record(fields) if fields.keys().any(|name| is_record(name)) => Self::All,
+            _ if node.attribute_names().into_iter().any(is_record) => Self::All,
             _ => Self::Nothing,
         };
-        match policy {
-            Value::String(text) => named(text),
-            Value::Array(items) => items.iter().map(Self::of).fold(Self::Nothing, Self::max),
-            Value::Object(fields) => {
-                fields.iter().map(|(key, field)| named(key).max(Self::of(field))).fold(Self::Nothing, Self::max)
-            }
-            _ => Self::Nothing,
-        }
+        policy.nodes().map(read_by).fold(Self::Nothing, Self::max)
     }
 }
 

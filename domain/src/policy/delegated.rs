@@ -1,6 +1,6 @@
 //! How delegation limits a verdict.
 
-use super::index::Loaded;
+use super::loaded::Loaded;
 use super::{Fact, Reason, Request};
 use crate::name::Host;
 use crate::segment::Matched;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::cautious::folded;
-use super::tree::{GroupTest, Polarity, group_tests};
+use super::polarity::{GroupTest, Polarity, group_tests};
 use crate::rows::{Group, Policy, Reference};
 use crate::{Id, State};
 

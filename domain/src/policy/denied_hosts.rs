@@ -1,8 +1,10 @@
 //! The hosts that a deny singles out by comparing `context.observed.host`.
 
-use serde_json::Value;
+use cedar_policy::pst::Expr;
 
-use super::template::context_path;
+use super::entity::ActionKind;
+use super::expression::{Expression as _, pattern_texts};
+use super::tree::Tree;
 use crate::name::Host;
 
 /// The texts and patterns of a deny that reads the host. They may include some that are compared with something else.
@@ -14,11 +16,21 @@ pub(crate) struct DeniedHosts {
 }
 
 impl DeniedHosts {
-    /// Empty unless this policy, in Cedar's JSON form, denies connections by their host.
-    pub fn of(policy: &Value) -> Self {
+    /// Empty unless this policy denies connections by their host.
+    pub fn of(policy: &Tree) -> Self {
         let mut found = Self::default();
-        let denies_connections = policy["effect"] == "forbid" && policy["action"]["entity"]["id"] != "egress";
-        if denies_connections && found.scan(&policy["conditions"]) { found } else { Self::default() }
+        let denies_connections = policy.forbids() && !policy.is_only_about(ActionKind::Egress);
+        if denies_connections && policy.nodes().any(|node| node.is_context(&["observed", "host"])) {
+            for node in policy.nodes() {
+                found
+                    .hosts
+                    .extend(node.as_text().filter(|text| text.is_ascii()).and_then(|text| Host::parse(text).ok()));
+                if let Expr::Like { pattern, .. } = node {
+                    found.patterns.push(pattern_texts(pattern));
+                }
+            }
+        }
+        found
     }
 
     pub fn extend(&mut self, other: &Self) {
@@ -38,23 +50,5 @@ impl DeniedHosts {
     /// Patterns do not single out addresses: `like "10.*"` asks for names, and must not close the names too.
     pub fn has(&self, host: &Host) -> bool {
         self.hosts.contains(host) || matches!(host, Host::Name(name) if self.may_match(name))
-    }
-
-    /// Returns true if the expression reads the host.
-    fn scan(&mut self, value: &Value) -> bool {
-        if let Some(text) = value["Value"].as_str().filter(|text| text.is_ascii()) {
-            self.hosts.extend(Host::parse(text));
-        }
-        if let Some(parts) = value["like"]["pattern"].as_array() {
-            let text = |run: &[Value]| run.iter().filter_map(|part| part["Literal"].as_str()).collect();
-            self.patterns.push(parts.split(|part| part == "Wildcard").map(text).collect());
-        }
-        let mut reads_host = context_path(value) == Some(vec!["observed", "host"]);
-        match value {
-            Value::Object(fields) => fields.values().for_each(|field| reads_host |= self.scan(field)),
-            Value::Array(items) => items.iter().for_each(|item| reads_host |= self.scan(item)),
-            _ => {}
-        }
-        reads_host
     }
 }

@@ -6,10 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Value, json};
+use cedar_policy::pst::{BinaryOp, Expr, Var};
 
 use super::evaluate::resource_scopes;
-use super::index::Loaded;
+use super::expression::{Expression as _, binary, boolean, not};
+use super::loaded::Loaded;
+use super::reads::reads_account;
 use super::{Context, Fact, PolicyIndex, Principal, Reason, Request, decide, might_reach};
 use crate::id::Id;
 use crate::name::Host;
@@ -222,38 +224,40 @@ pub(super) fn claims_vary_for_workloads(loaded: &Loaded) -> bool {
 
 /// A policy without conditions on the circumstances.
 pub(super) fn settled(loaded: &Loaded, at_best: bool, claims_vary: bool) -> Policy {
-    let Ok(mut template) = serde_json::from_str::<Value>(&loaded.row.template) else { return loaded.row.clone() };
+    let Ok(written) = loaded.tree() else { return loaded.row.clone() };
     let applies = at_best != loaded.forbids();
-    for clause in template.get_mut("conditions").and_then(Value::as_array_mut).into_iter().flatten() {
-        let wanted = applies == (clause["kind"] == "when");
-        settle(&mut clause["body"], wanted, claims_vary);
+    let mut tree = written.clone();
+    for clause in &mut tree.clauses {
+        clause.body = settle(&clause.body, applies != clause.is_exception, claims_vary);
     }
-    Policy { template: template.to_string(), ..loaded.row.clone() }
+    match (tree != *written).then(|| tree.to_template()) {
+        Some(Ok(template)) => Policy { template, ..loaded.row.clone() },
+        _ => loaded.row.clone(),
+    }
 }
 
 /// Replaces the parts of a condition that can vary, so that it comes out as `wanted` if it can.
-fn settle(condition: &mut Value, wanted: bool, claims_vary: bool) {
-    if let Some(operator) = ["&&", "||"].into_iter().find(|operator| condition.get(operator).is_some()) {
-        settle(&mut condition[operator]["left"], wanted, claims_vary);
-        settle(&mut condition[operator]["right"], wanted, claims_vary);
-    } else if let Some(negated) = condition.pointer_mut("/!/arg") {
-        settle(negated, !wanted, claims_vary);
+fn settle(condition: &Expr, wanted: bool, claims_vary: bool) -> Expr {
+    if let Some((op @ (BinaryOp::And | BinaryOp::Or), left, right)) = condition.as_binary() {
+        binary(op, settle(left, wanted, claims_vary), settle(right, wanted, claims_vary))
+    } else if let Some(negated) = condition.as_negation() {
+        not(settle(negated, !wanted, claims_vary))
     } else if can_vary(condition, claims_vary) {
-        *condition = json!({ "Value": wanted });
+        boolean(wanted)
+    } else {
+        condition.clone()
     }
 }
 
-pub(super) fn can_vary(expression: &Value, claims_vary: bool) -> bool {
+pub(super) fn can_vary(expression: &Expr, claims_vary: bool) -> bool {
+    if let Some(parents) = expression.as_membership(&Var::Resource) {
+        return can_vary(parents, claims_vary);
+    }
     match expression {
-        Value::Object(fields) => fields.iter().any(|(operator, operand)| match operator.as_str() {
-            "Var" => operand == "context" || operand == "resource",
-            // The account is part of the question.
-            "has" | "." if super::index::reads_account(operand) => false,
-            "in" if operand["left"]["Var"] == "resource" => can_vary(&operand["right"], claims_vary),
-            "getTag" | "hasTag" if claims_vary => true,
-            _ => can_vary(operand, claims_vary),
-        }),
-        Value::Array(items) => items.iter().any(|item| can_vary(item, claims_vary)),
-        _ => false,
+        Expr::Var(variable) => matches!(variable, Var::Context | Var::Resource),
+        // The account is part of the question.
+        _ if reads_account(expression) => false,
+        _ if claims_vary && expression.as_tag().is_some() => true,
+        _ => expression.operands().into_iter().any(|operand| can_vary(operand, claims_vary)),
     }
 }

@@ -1,13 +1,14 @@
-//! The entity types of the schema.
+//! The entity types and actions of the schema.
 
 use std::sync::LazyLock;
 
 use cedar_policy::EntityTypeName;
+use cedar_policy::pst::{EntityType, EntityUID, Name};
 use serde::{Deserialize, Serialize};
 
 /// An entity type. Recorded decisions have its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) enum EntityKind {
+pub(crate) enum EntityKind {
     Action,
     Anonymous,
     Clocks,
@@ -44,11 +45,49 @@ impl EntityKind {
         Self::ALL.into_iter().find(|(_, own)| *own == name).map(|(kind, _)| kind)
     }
 
+    pub fn of(cedar: &EntityType) -> Option<Self> {
+        cedar.0.namespace.is_empty().then(|| Self::named(cedar.0.id.as_str()))?
+    }
+
+    /// Returns true for the types that the name register keeps.
+    pub fn is_holder(self) -> bool {
+        matches!(self, Self::User | Self::Group | Self::Workload)
+    }
+
+    pub fn entity(self, id: &str) -> EntityUID {
+        let name = Name::unqualified(Self::ALL[self as usize].1).expect("each name is an identifier");
+        EntityUID { ty: EntityType(name), eid: id.into() }
+    }
+
     pub fn type_name(self) -> EntityTypeName {
         // Parsed once: a request has dozens of entities.
         static PARSED: LazyLock<[EntityTypeName; 12]> =
             LazyLock::new(|| EntityKind::ALL.map(|(_, name)| name.parse().expect("each name is an identifier")));
         PARSED[self as usize].clone()
+    }
+}
+
+/// An action.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ActionKind {
+    Assume,
+    Connect,
+    Egress,
+    Talk,
+}
+
+impl ActionKind {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Assume => "assume",
+            Self::Connect => "connect",
+            Self::Egress => "egress",
+            Self::Talk => "talk",
+        }
+    }
+
+    pub fn is(self, uid: &EntityUID) -> bool {
+        EntityKind::of(&uid.ty) == Some(EntityKind::Action) && uid.eid == self.name()
     }
 }
 

@@ -1,19 +1,19 @@
 //! Explains a verdict: which policies applied, and the unmet conditions of the others.
 
 use std::collections::BTreeSet;
-use std::fmt;
 
 use cedar_policy::{Effect, Entities, Policy, PolicySet};
-use serde_json::Value;
 
 use super::cautious::{facts_in, granting, rewrite};
 use super::entity::EntityKind;
 use super::evaluate::{Asked, Outcome, resource_scopes};
 use super::fact::attribute_path;
-use super::index::{Loaded, bound, id_text, namesakes};
+use super::loaded::{Loaded, id_text, namesakes};
 use super::names::name_now;
+use super::parts::{Part, PartOf, parts};
+use super::reads::{Tags, profiles_in};
 use super::subject::Subject;
-use super::template::{Part, PartOf, Tags, parts, profiles_in};
+use super::tree::Tree;
 use super::{
     Explanation, PolicyIndex, PolicyOutcome, PolicyTrace, Principal, ProfileTrace, Reason, Request, SegmentTrace,
     Unmet, Verdict, decide,
@@ -188,10 +188,10 @@ fn segment_traces(segments: &SegmentIndex, request: &Request, verdict: &Verdict)
 fn missing_facts(asked: &Asked<'_>, request: &Request, traced: &[Traced]) -> (Vec<String>, Vec<String>) {
     let context = &request.context;
     let (mut read, mut tags, mut profiles) = (BTreeSet::new(), Tags::default(), BTreeSet::new());
-    for Traced { conditions, .. } in traced {
-        read.extend(facts_in(conditions));
-        tags.scan(conditions);
-        profiles_in(conditions, &mut profiles);
+    for clause in traced.iter().flat_map(|traced| &traced.tree.clauses) {
+        read.extend(facts_in(&clause.body));
+        tags.scan(&clause.body);
+        profiles_in(&clause.body, &mut profiles);
     }
     let why = |path: &String| {
         let why = match path.as_str() {
@@ -240,11 +240,11 @@ fn missing_facts(asked: &Asked<'_>, request: &Request, traced: &[Traced]) -> (Ve
 pub(super) struct Traced {
     pub trace: PolicyTrace,
     /// Every condition that is not met, for finding the smallest change.
-    pub unmet: Vec<(PartOf, Value, Unmet)>,
+    pub unmet: Vec<(Part, Unmet)>,
     /// Posture profiles that the policy asks for, if it stands in the way.
     pub profiles: BTreeSet<String>,
-    /// Its conditions, in Cedar's JSON form.
-    conditions: Value,
+    /// Has no clauses if the policy is broken.
+    tree: Tree,
 }
 
 impl Traced {
@@ -276,10 +276,10 @@ fn trace(state: &State, asked: &Asked<'_>, loaded: &Loaded, entities: &Entities,
             Some(Unmet { part: "when".into(), text, words: None, error: None })
         }
         Outcome::Failed(message) => {
-            let failed = unmet.iter().find(|(_, _, unmet)| unmet.error.is_some()).map(|(_, _, unmet)| unmet.clone());
+            let failed = unmet.iter().find(|(_, unmet)| unmet.error.is_some()).map(|(_, unmet)| unmet.clone());
             Some(failed.unwrap_or_else(|| failure(message)))
         }
-        _ => unmet.first().map(|(_, _, unmet)| unmet.clone()).or_else(|| {
+        _ => unmet.first().map(|(_, unmet)| unmet.clone()).or_else(|| {
             let (part, text) = match asked.is_egress {
                 true if asked.subject.kind == EntityKind::User => {
                     ("action", "action == Action::\"egress\", for a user or group")
@@ -310,11 +310,11 @@ fn trace(state: &State, asked: &Asked<'_>, loaded: &Loaded, entities: &Entities,
         deciding: verdict.deciding.iter().any(|policy| policy.id == loaded.row.id()),
     };
     let mut profiles = BTreeSet::new();
-    let conditions = bound(&loaded.row, id_text).map(|mut policy| policy["conditions"].take()).unwrap_or_default();
+    let tree = loaded.bound(id_text).unwrap_or_else(|_| Tree::permit());
     if (trace.effect == "forbid") == (outcome == Outcome::Satisfied) {
-        granting(&conditions, trace.effect == "forbid").into_iter().for_each(|asks| profiles_in(asks, &mut profiles));
+        granting(&tree).into_iter().for_each(|asks| profiles_in(asks, &mut profiles));
     }
-    Traced { trace, unmet, profiles, conditions }
+    Traced { trace, unmet, profiles, tree }
 }
 
 /// What the device lacks for the profiles that policies ask for.
@@ -334,30 +334,26 @@ fn profile_traces(state: &State, request: &Request, traced: &[Traced]) -> Vec<Pr
 }
 
 /// Evaluates each part of a policy separately; none if the policy cannot be split.
-fn unmet_parts(
-    state: &State,
-    asked: &Asked<'_>,
-    loaded: &Loaded,
-    entities: &Entities,
-) -> Option<Vec<(PartOf, Value, Unmet)>> {
-    let by_id = parts(&bound(&loaded.row, id_text).ok()?);
-    let by_name = parts(&bound(&loaded.row, |reference| name_now(state, reference)).ok()?);
-    let mut unmet = Vec::new();
+fn unmet_parts(state: &State, asked: &Asked<'_>, loaded: &Loaded, entities: &Entities) -> Option<Vec<(Part, Unmet)>> {
+    let by_id = parts(&loaded.bound(id_text).ok()?);
+    let by_name = parts(&loaded.bound(|reference| name_now(state, reference)).ok()?);
+    let mut unmet = Vec::<(Part, Unmet)>::new();
     for (part, named) in by_id.into_iter().zip(by_name) {
         let part_alone = rewrite(&part.alone, loaded.forbids(), &namesakes(&loaded.row));
-        let error = match asked.ask_alone(&alone(part_alone)?, entities) {
+        let error = match asked.ask_alone(&alone(&part_alone)?, entities) {
             Outcome::Satisfied => continue,
             Outcome::Unsatisfied => None,
             Outcome::Failed(message) => Some(message),
         };
         // After the first unmet clause, later ones may fail because they rely on it: ignore those failures.
-        if error.is_some() && unmet.iter().any(|(of, _, _)| *of == PartOf::When) {
+        if error.is_some() && unmet.iter().any(|(earlier, _)| earlier.of == PartOf::When) {
             continue;
         }
-        let text = text_of(&named);
-        let is_about_circumstances = super::entitlement::can_vary(&part.alone["conditions"], true);
+        let text = named.text();
+        let is_about_circumstances =
+            part.condition().is_some_and(|condition| super::entitlement::can_vary(condition, true));
         let words = is_about_circumstances.then(|| in_words(asked, loaded, part.of, entities)).flatten();
-        unmet.push((part.of, named.alone, Unmet { part: part.of.to_string(), text, words, error }));
+        unmet.push((named, Unmet { part: part.of.to_string(), text, words, error }));
     }
     Some(unmet)
 }
@@ -371,60 +367,14 @@ fn in_words(asked: &Asked<'_>, loaded: &Loaded, part: PartOf, entities: &Entitie
     let is_met = |condition: &Conditions| {
         let text = super::short::all_of(condition, loaded.forbids()).ok()?.join(" && ");
         let policy = Policy::parse(None, format!("permit(principal, action, resource) when {{ {text} }};")).ok()?;
-        let cautious = rewrite(&policy.to_json().ok()?, loaded.forbids(), &namesakes(&loaded.row));
-        Some(asked.ask_alone(&alone(cautious)?, entities) == Outcome::Satisfied)
+        let cautious = rewrite(&Tree::of(policy).ok()?, loaded.forbids(), &namesakes(&loaded.row));
+        Some(asked.ask_alone(&alone(&cautious)?, entities) == Outcome::Satisfied)
     };
     let unmet = rule.when.as_ref()?.each().into_iter().filter(|condition| is_met(condition) == Some(false));
     let words = Vec::from_iter(unmet.map(|condition| condition.in_words()));
     (!words.is_empty()).then(|| words.join(", and "))
 }
 
-fn alone(json: Value) -> Option<PolicySet> {
-    PolicySet::from_policies([Policy::from_json(None, json).ok()?]).ok()
-}
-
-impl fmt::Display for PartOf {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Principal => "principal",
-            Self::Action => "action",
-            Self::Resource => "resource",
-            Self::When => "when",
-            Self::Unless => "unless",
-        })
-    }
-}
-
-/// A part as Cedar text: its scope constraint, or the text inside the braces of its clause.
-fn text_of(part: &Part) -> String {
-    if !matches!(part.of, PartOf::When | PartOf::Unless) {
-        let variable = part.of.to_string();
-        return scope_text(&variable, &part.alone[&variable]);
-    }
-    let Ok(policy) = Policy::from_json(None, part.alone.clone()) else { return String::new() };
-    let text = policy.to_string();
-    let clause = text.find('{').zip(text.rfind('}')).and_then(|(open, close)| text.get(open + 1..close));
-    clause.unwrap_or(&text).split_whitespace().collect::<Vec<_>>().join(" ")
-}
-
-fn scope_text(variable: &str, scope: &Value) -> String {
-    let entity = |entity: &Value| {
-        let (kind, id) = (entity["type"].as_str().unwrap_or_default(), entity["id"].as_str().unwrap_or_default());
-        format!("{kind}::{id:?}")
-    };
-    match (scope["op"].as_str(), scope.get("entity"), scope.get("entities").and_then(Value::as_array)) {
-        (Some("is"), ..) => {
-            let kind = scope["entity_type"].as_str().unwrap_or_default();
-            let inside = scope.get("in").and_then(|inside| inside.get("entity"));
-            inside.map_or_else(
-                || format!("{variable} is {kind}"),
-                |inside| format!("{variable} is {kind} in {}", entity(inside)),
-            )
-        }
-        (Some(op), Some(one), _) => format!("{variable} {op} {}", entity(one)),
-        (Some(op), None, Some(several)) => {
-            format!("{variable} {op} [{}]", several.iter().map(entity).collect::<Vec<_>>().join(", "))
-        }
-        _ => variable.to_owned(),
-    }
+fn alone(part: &Tree) -> Option<PolicySet> {
+    PolicySet::from_policies([part.to_policy("part").ok()?]).ok()
 }

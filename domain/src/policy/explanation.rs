@@ -186,6 +186,7 @@ impl fmt::Display for Explanation {
             match (policy.outcome, &policy.unmet) {
                 (PolicyOutcome::Applies, _) => write!(f, "applies")?,
                 (_, Some(Unmet { error: Some(error), .. })) => write!(f, "failed: {error}")?,
+                (_, Some(unmet)) if let Some(words) = unmet.in_words() => write!(f, "{words}")?,
                 (_, Some(unmet)) if unmet.part == "when" || unmet.part == "unless" => {
                     write!(f, "{} {{ {} }} is not met", unmet.part, unmet.text)?;
                 }

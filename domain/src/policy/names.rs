@@ -1,16 +1,14 @@
 //! Names of objects in policies: resolving them, keeping them current, and finding those that no longer resolve.
 
-use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use cedar_policy::EntityId;
-use serde_json::Value;
 
 use super::nesting::string_length;
-use super::template::profiles_in;
+use super::reads::profiles_in;
+use super::tree::Tree;
 use crate::id::Id;
-use crate::register::Usage;
 use crate::rows::{self, Policy, Reference};
 use crate::spec::Rule;
 use crate::state::{IndexKey, State, Table};
@@ -139,10 +137,8 @@ pub fn unresolved<'a>(state: &'a State, policy: &'a Policy) -> impl Iterator<Ite
 /// Posture profiles that a policy asks for.
 pub fn profiles(policy: &Policy) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
-    // Most policies ask for none: they are not parsed.
-    if policy.template.contains("\"posture\"") {
-        let template: Value = serde_json::from_str(&policy.template).unwrap_or_default();
-        profiles_in(&template["conditions"], &mut names);
+    if let Some(Ok(tree)) = Tree::parse_if(&policy.template, &["posture"]) {
+        tree.clauses.iter().for_each(|clause| profiles_in(&clause.body, &mut names));
     }
     names
 }
@@ -203,109 +199,10 @@ fn literals(text: &str) -> Vec<(&str, Range<usize>)> {
     found
 }
 
-/// Whether the references of a stored policy grant access or take it away. Parses the policy once, on first use.
-pub(crate) struct Effects<'a> {
-    template: &'a str,
-    /// The entities that may grant access, and those that may take it away. None if the template is not valid.
-    entities: OnceCell<Option<[BTreeSet<String>; 2]>>,
-}
-
-impl<'a> Effects<'a> {
-    pub fn of(template: &'a str) -> Self {
-        Self { template, entities: OnceCell::new() }
-    }
-
-    /// For a caller that has parsed the template already.
-    pub fn of_json(policy: &Value) -> Self {
-        Self { template: "", entities: OnceCell::from(Some(by_effect(policy))) }
-    }
-
-    /// Returns true if reference `$number` can only take access away from what it names, never grant it.
-    pub fn excludes(&self, number: usize) -> bool {
-        self.entities().is_some_and(|[granting, _]| !granting.contains(&format!("${number}")))
-    }
-
-    /// Returns true if reference `$number` can only grant access to what it names, never take it away.
-    pub fn admits(&self, number: usize) -> bool {
-        self.entities().is_some_and(|[_, denying]| !denying.contains(&format!("${number}")))
-    }
-
-    /// What the user, group or workload in reference `$number` gains or loses.
-    pub fn usage(&self, number: usize) -> Usage {
-        match (self.admits(number), self.excludes(number)) {
-            (true, _) => Usage::Grants,
-            (false, true) => Usage::Restricts,
-            (false, false) => Usage::Both,
-        }
-    }
-
-    fn entities(&self) -> Option<&[BTreeSet<String>; 2]> {
-        self.entities.get_or_init(|| Some(by_effect(&serde_json::from_str(self.template).ok()?))).as_ref()
-    }
-}
-
-/// The entities that may gain access if `forbid` takes access away, and those that may if `permit` did.
-fn by_effect(policy: &Value) -> [BTreeSet<String>; 2] {
-    ["forbid", "permit"].map(|effect| {
-        let mut admitted = BTreeSet::new();
-        each_admitted(policy, effect, &mut |part| admitted.extend(part["id"].as_str().map(str::to_owned)));
-        admitted
-    })
-}
-
-/// Visits each part of a policy that may take access away from what matches it.
-pub(crate) fn each_restricting(policy: &Value, visit: &mut impl FnMut(&Value)) {
-    each_admitted(policy, "permit", visit);
-}
-
-/// Visits each part that may give access to what matches it, supposing that `effect` takes access away.
-fn each_admitted(policy: &Value, effect: &str, visit: &mut impl FnMut(&Value)) {
-    let is_forbid = policy["effect"] == effect;
-    for part in ["principal", "resource"] {
-        scan(&policy[part], Some(is_forbid), visit);
-    }
-    for clause in policy["conditions"].as_array().into_iter().flatten() {
-        scan(&clause["body"], Some(is_forbid != (clause["kind"] == "unless")), visit);
-    }
-}
-
-/// `excludes` is true if an entity at this position loses access, false if it gains access, and none if it may do
-/// either.
-fn scan(value: &Value, excludes: Option<bool>, visit: &mut impl FnMut(&Value)) {
-    match value {
-        Value::Object(fields) => {
-            if excludes != Some(true) {
-                visit(value);
-            }
-            for (key, field) in fields {
-                let within = match key.as_str() {
-                    "!" => excludes.map(|excludes| !excludes),
-                    // Between two entities, `!=` negates `==`; a comparison of conditions may go either way.
-                    "==" | "!=" if !["left", "right"].iter().all(|side| is_plain(&field[side])) => None,
-                    "!=" => excludes.map(|excludes| !excludes),
-                    "if" => None,
-                    _ => excludes,
-                };
-                scan(field, within, visit);
-            }
-        }
-        Value::Array(items) => items.iter().for_each(|item| scan(item, excludes, visit)),
-        _ => {}
-    }
-}
-
-/// Returns true for a value, a variable or an attribute, and false for a condition.
-fn is_plain(operand: &Value) -> bool {
-    ["Value", "Var", "."].iter().any(|kind| operand.get(kind).is_some())
-}
-
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-    use serde_json::json;
-
     use super::*;
-    use crate::policy::compile;
+    use crate::policy::{Effects, compile};
     use crate::spec;
 
     #[test]
@@ -345,72 +242,6 @@ mod tests {
             let policy =
                 spec::Policy { name: "p".to_owned(), cedar: cedar.to_owned(), simulate: false, ..Default::default() };
             assert_eq!(Effects::of(&compile(&policy).unwrap().template).excludes(0), expected, "{cedar}");
-        }
-    }
-
-    /// Whether one reference only excludes, supposing that `effect` is the effect that takes access away.
-    fn excludes_if(template: &str, number: usize, effect: &str) -> bool {
-        let Ok(policy) = serde_json::from_str::<Value>(template) else { return false };
-        let is_forbid = policy["effect"] == effect;
-        let id = format!("${number}");
-        let mut admits = false;
-        for part in ["principal", "resource"] {
-            scan_for(&policy[part], &id, Some(is_forbid), &mut admits);
-        }
-        for clause in policy["conditions"].as_array().into_iter().flatten() {
-            scan_for(&clause["body"], &id, Some(is_forbid != (clause["kind"] == "unless")), &mut admits);
-        }
-        !admits
-    }
-
-    /// `excludes` is true if an entity at this position loses access, false if it gains access, and none if it may do
-    /// either.
-    fn scan_for(value: &Value, id: &str, excludes: Option<bool>, admits: &mut bool) {
-        match value {
-            Value::Object(fields) => {
-                *admits |= excludes != Some(true) && fields.get("id").is_some_and(|field| field == id);
-                for (key, field) in fields {
-                    let within = match key.as_str() {
-                        "!" => excludes.map(|excludes| !excludes),
-                        // Between two entities, `!=` negates `==`; a comparison of conditions may go either way.
-                        "==" | "!=" if !["left", "right"].iter().all(|side| is_plain(&field[side])) => None,
-                        "!=" => excludes.map(|excludes| !excludes),
-                        "if" => None,
-                        _ => excludes,
-                    };
-                    scan_for(field, id, within, admits);
-                }
-            }
-            Value::Array(items) => items.iter().for_each(|item| scan_for(item, id, excludes, admits)),
-            _ => {}
-        }
-    }
-
-    fn expression() -> impl Strategy<Value = Value> {
-        let entity = (0..6).prop_map(|number| json!({ "Value": { "__entity": { "id": format!("${number}") } } }));
-        entity.prop_recursive(3, 12, 2, |inner| {
-            let operator = proptest::sample::select(&["!", "==", "!=", "if", "&&"][..]);
-            (operator, inner.clone(), inner)
-                .prop_map(|(it, left, right)| json!({ it: { "left": left, "right": right } }))
-        })
-    }
-
-    proptest! {
-        #[test]
-        fn one_pass_finds_the_effect_that_a_search_for_each_reference_finds(
-            effect in "permit|forbid",
-            kind in "when|unless",
-            parts in proptest::array::uniform2(expression()),
-            is_valid in proptest::bool::weighted(0.9),
-        ) {
-            let conditions = json!([{ "kind": kind, "body": parts[1] }]);
-            let policy = json!({ "effect": effect, "principal": parts[0], "conditions": conditions });
-            let template = &policy.to_string()[usize::from(!is_valid)..];
-            let effects = Effects::of(template);
-            for number in 0..6 {
-                prop_assert_eq!(effects.excludes(number), excludes_if(template, number, "forbid"));
-                prop_assert_eq!(effects.admits(number), excludes_if(template, number, "permit"));
-            }
         }
     }
 }

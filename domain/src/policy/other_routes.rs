@@ -2,7 +2,7 @@
 
 use super::PolicyIndex;
 use super::entity::EntityKind;
-use super::index::Scope;
+use super::loaded::Scope;
 use crate::State;
 use crate::rows::{PortRange, Segment};
 use crate::segment::parse_network;

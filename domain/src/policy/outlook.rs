@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 
 use super::subject::Subject;
 use super::variation::{self, Variation};
-use super::{Context, PolicyIndex, Reason, Request, decide};
+use super::{Context, PolicyIndex, Reason, Request, claims, decide};
 use crate::segment::SegmentIndex;
 use crate::state::State;
 
@@ -33,6 +33,8 @@ pub enum Circumstance {
     Device,
     /// How and when the user has signed in.
     SignIn,
+    /// What the identity provider says about a user at the sign-in, or the token about a workload that joins.
+    Claims,
 }
 
 /// The answer to a question about access.
@@ -54,6 +56,7 @@ impl Circumstance {
             Self::Program => "the program",
             Self::Device => "the device's posture",
             Self::SignIn => "the way of signing in",
+            Self::Claims => "the identity token's claims",
         };
         match &Vec::from_iter(all.iter().map(words))[..] {
             [others @ .., last] if !others.is_empty() => format!("{} and {last}", others.join(", ")),
@@ -79,7 +82,8 @@ impl Outlook {
         let Some(mut subject) = subject.filter(|_| is_by_policy && !open.is_empty()) else { return outlook };
         subject.enable_groups();
         let relevant = subject.candidates(policies, &verdict).into_iter().filter(|policy| !policy.is_simulated());
-        let mut variations = variation::of(relevant.map(|policy| policy.literals()));
+        let is_claim = |name: &str| claims::is_from_token(state, request.principal, name);
+        let mut variations = variation::of(relevant.map(|policy| policy.literals()), is_claim);
         variations.retain(|variation| open.contains(&variation.circumstance));
         if variations.is_empty() {
             return outlook;

@@ -6,7 +6,7 @@ use cedar_policy::Effect;
 
 use super::entity::EntityKind;
 use super::evaluate::resource_scopes;
-use super::index::Scope;
+use super::loaded::Scope;
 use super::subject::Subject;
 use super::{Context, PolicyIndex, Principal, Request, Verdict};
 use crate::id::Id;

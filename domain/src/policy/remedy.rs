@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use cedar_policy::pst::{BinaryOp, EntityUID, Expr, Var};
 
 use super::entity::EntityKind;
 use super::explain::Traced;
+use super::expression::Expression as _;
+use super::parts::{Part, PartOf};
+use super::reads::profiles_in;
 use super::subject::Subject;
-use super::template::{PartOf, profiles_in};
 use super::{Explanation, PolicyOutcome, PolicyTrace, Reason, Unmet};
 use crate::segment::Fate;
 
@@ -82,16 +84,16 @@ fn permit_change(explanation: &Explanation, subject: &Subject, traced: &[Traced]
     let permits = || traced.iter().filter(|traced| traced.trace.effect == "permit");
     let one_short = || {
         permits().filter(|traced| !traced.trace.simulated).filter_map(|traced| match &traced.unmet[..] {
-            [(of, named, unmet)] => Some((&traced.trace.policy, *of, named, unmet)),
+            [(part, unmet)] => Some((&traced.trace.policy, part, unmet)),
             _ => None,
         })
     };
     let is_denied = |group: &str| {
         let mut denies = traced.iter().filter(|traced| traced.is_enforced_deny());
-        denies.any(|deny| matches!(&deny.unmet[..], [(of, named, _)] if is_met_by_joining(*of, named, group)))
+        denies.any(|deny| matches!(&deny.unmet[..], [(part, _)] if is_met_by_joining(part, group)))
     };
-    let into_group = one_short().find_map(|(_, of, named, _)| {
-        let group = missing_group(of, named).filter(|group| subject.kind == EntityKind::User && !is_denied(group))?;
+    let into_group = one_short().find_map(|(_, part, _)| {
+        let group = missing_group(part).filter(|group| subject.kind == EntityKind::User && !is_denied(group))?;
         if subject.has_disabled_group(group) {
             return Some(format!("enable group `{group}`"));
         }
@@ -104,7 +106,7 @@ fn permit_change(explanation: &Explanation, subject: &Subject, traced: &[Traced]
     let meet = || {
         // Another user or application is no remedy.
         let is_remedy = |unmet: &Unmet| !unmet.text.contains("resource ") && !unmet.text.starts_with("principal ");
-        one_short().find(|(.., unmet)| is_remedy(unmet)).map(|(policy, of, _, unmet)| match (of, &unmet.words) {
+        one_short().find(|(.., unmet)| is_remedy(unmet)).map(|(policy, part, unmet)| match (part.of, &unmet.words) {
             (PartOf::Unless, Some(words)) => format!("policy `{}` would allow it unless {words}", policy.name),
             (_, Some(words)) => format!("policy `{}` would allow it if {words}", policy.name),
             (PartOf::Unless, None) => {
@@ -114,9 +116,9 @@ fn permit_change(explanation: &Explanation, subject: &Subject, traced: &[Traced]
         })
     };
     let meet_posture = || {
-        one_short().filter(|(_, of, ..)| *of == PartOf::When).find_map(|(_, _, named, _)| {
+        one_short().filter(|(_, part, _)| part.of == PartOf::When).find_map(|(_, part, _)| {
             let mut asked = BTreeSet::new();
-            profiles_in(&named["conditions"], &mut asked);
+            profiles_in(part.condition()?, &mut asked);
             repair(explanation, &asked)
         })
     };
@@ -136,34 +138,29 @@ fn permit_change(explanation: &Explanation, subject: &Subject, traced: &[Traced]
 }
 
 /// The group that a scope or a condition `principal in Group::"g"` requires.
-fn missing_group(of: PartOf, named: &Value) -> Option<&str> {
-    let entity = match of {
-        PartOf::Principal => {
-            let scope = &named["principal"];
-            scope.get("entity").or_else(|| scope.get("in")?.get("entity"))?
-        }
-        PartOf::When => {
-            let membership = named["conditions"][0]["body"].get("in")?;
-            let about_principal = membership["left"]["Var"] == "principal";
-            about_principal.then(|| membership["right"]["Value"].get("__entity"))??
-        }
+fn missing_group(part: &Part) -> Option<&str> {
+    group_name(match part.of {
+        PartOf::Principal => part.alone.principal.entity.as_ref()?,
+        PartOf::When => part.condition()?.as_membership(&Var::Principal)?.as_entity()?,
         _ => return None,
-    };
-    (entity["type"] == "Group").then(|| entity["id"].as_str())?
+    })
 }
 
 /// Returns true if a scope or condition holds for every member of a group, also as one of several alternatives.
-fn is_met_by_joining(of: PartOf, named: &Value, group: &str) -> bool {
-    fn names(expression: &Value, group: &str) -> bool {
-        let entity = &expression["Value"]["__entity"];
-        let mut elements = expression["Set"].as_array().into_iter().flatten();
-        entity["type"] == "Group" && entity["id"] == group || elements.any(|element| names(element, group))
-    }
-    fn holds(condition: &Value, group: &str) -> bool {
-        match condition.get("||") {
-            Some(either) => holds(&either["left"], group) || holds(&either["right"], group),
-            None => condition["in"]["left"]["Var"] == "principal" && names(&condition["in"]["right"], group),
+fn is_met_by_joining(part: &Part, group: &str) -> bool {
+    fn holds(condition: &Expr, group: &str) -> bool {
+        if let Some((BinaryOp::Or, left, right)) = condition.as_binary() {
+            return holds(left, group) || holds(right, group);
         }
+        let is_group = |parent: &Expr| parent.as_entity().and_then(group_name) == Some(group);
+        condition.as_membership(&Var::Principal).is_some_and(|parents| {
+            is_group(parents) || parents.as_set().is_some_and(|parents| parents.iter().any(|parent| is_group(parent)))
+        })
     }
-    missing_group(of, named) == Some(group) || of == PartOf::When && holds(&named["conditions"][0]["body"], group)
+    missing_group(part) == Some(group)
+        || part.of == PartOf::When && part.condition().is_some_and(|condition| holds(condition, group))
+}
+
+fn group_name(uid: &EntityUID) -> Option<&str> {
+    (EntityKind::of(&uid.ty) == Some(EntityKind::Group)).then_some(&uid.eid)
 }

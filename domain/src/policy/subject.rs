@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::entity::EntityKind;
 use super::evaluate::resource_scopes;
-use super::index::{Loaded, Scope};
+use super::loaded::{Loaded, Scope};
 use super::{Context, PolicyIndex, Principal, Reason, Verdict, claims};
 use crate::id::Id;
 use crate::rows;

@@ -5,12 +5,11 @@
 use std::sync::{Arc, LazyLock};
 
 use cedar_policy::{Context, Effect, Entities, Entity, EntityUid, Request, RestrictedExpression};
-use serde::Deserialize;
-use serde_json::Value;
 
-use super::entity::EntityKind;
+use super::entity::{ActionKind, EntityKind};
 use super::evaluate::{Outcome, conclude, named, outcome, uid};
-use super::index::{Loaded, Scope};
+use super::loaded::{Loaded, Scope};
+use super::template::{Head, Operator};
 use super::{PolicyRef, Reason};
 use crate::end_date::{given, has_passed};
 use crate::id::Id;
@@ -21,12 +20,10 @@ pub(super) static TALK: LazyLock<EntityUid> = LazyLock::new(|| named(EntityKind:
 
 /// Returns true if a policy is about the action `talk`.
 pub fn is_about_talk(policy: &rows::Policy) -> bool {
-    #[derive(Deserialize)]
-    struct Head {
-        action: Value,
-    }
-    let is_talk = |head: Head| head.action["op"] == "==" && head.action["entity"]["id"] == "talk";
-    policy.template.contains("\"talk\"") && serde_json::from_str(&policy.template).is_ok_and(is_talk)
+    let is_talk = |Head { action, .. }| {
+        action.op == Operator::Equals && action.entity.is_some_and(|named| named.id == ActionKind::Talk.name())
+    };
+    policy.template.contains("\"talk\"") && Head::of(policy).is_some_and(is_talk)
 }
 
 /// All policies about `talk`.

@@ -3,11 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use cedar_policy::pst::{BinaryOp, Expr, UnaryOp, Var};
 use ipnet::IpNet;
-use serde_json::Value as Json;
 
+use super::expression::{Expression as _, pattern_texts};
+use super::tree::Tree;
 use super::{Circumstance, Context, ELSEWHERE, Fact, PLATFORMS};
 use crate::segment::parse_network;
+
+/// Stands for every text that no policy names.
+const OTHER: &str = "?";
 
 /// A part of Cedar's context that a question can leave open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,9 +32,13 @@ enum Field {
     ScreenLock,
 }
 
-/// The fields that a policy reads, each with the texts that it compares them with.
+/// What a policy reads, with the texts that it compares that with.
 #[derive(Debug, Default)]
-pub(super) struct Literals(BTreeMap<Field, BTreeSet<String>>);
+pub(super) struct Literals {
+    fields: BTreeMap<Field, BTreeSet<String>>,
+    /// For each condition on an attribute of the principal: its name, and the texts.
+    attributes: Vec<(String, BTreeSet<String>)>,
+}
 
 /// One independent choice.
 pub(super) struct Variation {
@@ -53,38 +62,65 @@ pub(super) enum Value {
     DiskEncrypted(bool),
     Firewall(bool),
     ScreenLock(bool),
+    /// Whether a claim has these values.
+    Claim(String, Vec<String>, bool),
 }
 
-/// The choices that matter to any of these policies.
-pub(super) fn of<'a>(policies: impl Iterator<Item = &'a Literals>) -> Vec<Variation> {
-    let mut all = BTreeMap::<Field, BTreeSet<&String>>::new();
-    for (field, texts) in policies.flat_map(|literals| &literals.0) {
-        all.entry(*field).or_default().extend(texts);
+/// The choices that matter to any of these policies. Of the principal's attributes, only claims can vary.
+pub(super) fn of<'a>(policies: impl Iterator<Item = &'a Literals>, is_claim: impl Fn(&str) -> bool) -> Vec<Variation> {
+    let mut fields = BTreeMap::<Field, BTreeSet<&String>>::new();
+    let mut attributes = BTreeMap::<&String, BTreeSet<&BTreeSet<String>>>::new();
+    for literals in policies {
+        literals.fields.iter().for_each(|(field, texts)| fields.entry(*field).or_default().extend(texts));
+        literals.attributes.iter().for_each(|(name, texts)| _ = attributes.entry(name).or_default().insert(texts));
     }
-    all.into_iter().flat_map(|(field, texts)| field.variations(&texts)).collect()
+    attributes.retain(|name, _| is_claim(name));
+    let claims = attributes.into_iter().flat_map(|(name, conditions)| claim_variations(name, &conditions));
+    fields.into_iter().flat_map(|(field, texts)| field.variations(&texts)).chain(claims).collect()
+}
+
+/// Texts that occur in the same conditions vary together, so that a long list is one choice.
+fn claim_variations(name: &str, conditions: &BTreeSet<&BTreeSet<String>>) -> Vec<Variation> {
+    let mut by_conditions = BTreeMap::<Vec<bool>, Vec<String>>::new();
+    for text in BTreeSet::from_iter(conditions.iter().copied().flatten().map(String::as_str).chain([OTHER])) {
+        let occurs = conditions.iter().map(|texts| texts.contains(text)).collect();
+        by_conditions.entry(occurs).or_default().push(text.to_owned());
+    }
+    let variation = |texts: Vec<String>| Variation {
+        circumstance: Circumstance::Claims,
+        values: [true, false].map(|has| Value::Claim(name.to_owned(), texts.clone(), has)).into(),
+    };
+    by_conditions.into_values().map(variation).collect()
 }
 
 impl Literals {
-    /// Reads a stored policy. One that cannot be parsed denies in all circumstances.
-    pub fn of(template: &str) -> Self {
+    pub fn of(policy: &Tree) -> Self {
         let mut literals = Self::default();
-        if template.contains("\"context\"")
-            && let Ok(policy) = serde_json::from_str::<Json>(template)
-        {
-            policy["conditions"].as_array().into_iter().flatten().for_each(|clause| literals.add(&clause["body"]));
-        }
+        policy.clauses.iter().for_each(|clause| literals.add(&clause.body));
         literals
     }
 
-    fn add(&mut self, condition: &Json) {
-        let operands = ["&&", "||", "!", "if-then-else"].iter().find_map(|operator| condition.get(operator));
-        if let Some(operands) = operands.and_then(Json::as_object) {
-            return operands.values().for_each(|operand| self.add(operand));
+    fn add(&mut self, condition: &Expr) {
+        if let Expr::BinaryOp { op: BinaryOp::And | BinaryOp::Or, .. }
+        | Expr::UnaryOp { op: UnaryOp::Not, .. }
+        | Expr::IfThenElse { .. } = condition
+        {
+            return condition.operands().into_iter().for_each(|operand| self.add(operand));
         }
-        let mut fields = BTreeSet::new();
-        let mut texts = BTreeSet::new();
-        scan(condition, &mut fields, &mut texts);
-        fields.into_iter().for_each(|field| self.0.entry(field).or_default().extend(texts.iter().cloned()));
+        // A pattern counts as the shortest text that it matches.
+        let text = |node: &Expr| match node {
+            Expr::Like { pattern, .. } => Some(pattern_texts(pattern).concat()),
+            _ => node.as_text().map(str::to_owned),
+        };
+        for field in condition.nodes().flat_map(Expr::attribute_names).filter_map(Field::named) {
+            self.fields.entry(field).or_default().extend(condition.nodes().filter_map(text));
+        }
+        for (owner, name) in condition.nodes().filter_map(Expr::as_tag) {
+            if let (Expr::Var(Var::Principal), Some(attribute)) = (owner, name.as_text()) {
+                let compared = condition.nodes().filter(|node| !std::ptr::eq(*node, name)).filter_map(text);
+                self.attributes.push((attribute.to_owned(), compared.collect()));
+            }
+        }
     }
 }
 
@@ -109,8 +145,14 @@ impl Value {
             Self::DiskEncrypted(is_on) => context.attested.get_or_insert_default().disk_encrypted = Some(*is_on),
             Self::Firewall(is_on) => context.attested.get_or_insert_default().firewall = Some(*is_on),
             Self::ScreenLock(is_on) => context.attested.get_or_insert_default().screen_lock = Some(*is_on),
+            Self::Claim(name, texts, has) => {
+                let values = context.claims.entry(name.clone()).or_default();
+                texts.iter().for_each(|text| include(values, text, *has));
+                context.claims.retain(|_, values| !values.is_empty());
+            }
         }
         let fact = match self {
+            Self::Claim(name, ..) => Fact::Attribute(name.clone()),
             Self::Country(_) => Fact::Country,
             Self::Platform(_) => Fact::Platform,
             Self::Program(_) => Fact::Program,
@@ -157,14 +199,14 @@ impl Field {
             Self::Country => (Circumstance::Country, vec![or_other(ELSEWHERE).map(Value::Country).collect()]),
             Self::Platform => (Circumstance::Platform, vec![PLATFORMS.map(Value::Platform).into()]),
             Self::Program => {
-                (Circumstance::Program, vec![or_other("?").map(Some).chain([None]).map(Value::Program).collect()])
+                (Circumstance::Program, vec![or_other(OTHER).map(Some).chain([None]).map(Value::Program).collect()])
             }
             Self::Forwarded => (Circumstance::Program, flag(Value::Forwarded)),
             Self::Posture => (Circumstance::Device, subsets(Value::Posture)),
             Self::Methods => (Circumstance::SignIn, subsets(Value::Method)),
             Self::Levels => (Circumstance::SignIn, subsets(Value::Level)),
-            Self::Os => (Circumstance::Device, vec![or_other("?").map(Value::Os).collect()]),
-            Self::OsVersion => (Circumstance::Device, vec![or_other("?").map(Value::OsVersion).collect()]),
+            Self::Os => (Circumstance::Device, vec![or_other(OTHER).map(Value::Os).collect()]),
+            Self::OsVersion => (Circumstance::Device, vec![or_other(OTHER).map(Value::OsVersion).collect()]),
             Self::DiskEncrypted => (Circumstance::Device, flag(Value::DiskEncrypted)),
             Self::Firewall => (Circumstance::Device, flag(Value::Firewall)),
             Self::ScreenLock => (Circumstance::Device, flag(Value::ScreenLock)),
@@ -189,24 +231,4 @@ fn addresses(texts: &BTreeSet<&String>) -> Vec<IpAddr> {
     };
     let by_kind = lowest.into_iter().chain(networks.iter().flat_map(edges)).map(|address| (kind(&address), address));
     BTreeMap::from_iter(by_kind).into_values().collect()
-}
-
-/// Collects the fields and texts of an expression. A pattern counts as the shortest text that it matches.
-fn scan(expression: &Json, fields: &mut BTreeSet<Field>, texts: &mut BTreeSet<String>) {
-    match expression {
-        Json::Object(operands) => {
-            for (name, operand) in operands {
-                match (name.as_str(), operand) {
-                    ("attr", Json::String(attribute)) => fields.extend(Field::named(attribute)),
-                    ("Value" | "arg", Json::String(text)) => _ = texts.insert(text.clone()),
-                    ("pattern", Json::Array(parts)) => {
-                        _ = texts.insert(parts.iter().filter_map(|part| part["Literal"].as_str()).collect());
-                    }
-                    _ => scan(operand, fields, texts),
-                }
-            }
-        }
-        Json::Array(items) => items.iter().for_each(|item| scan(item, fields, texts)),
-        _ => {}
-    }
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::id::Id;
+use crate::policy::{ActionKind, Tree};
 use crate::policy::{Permit, Principal};
 use crate::rows::{self, User, Workload};
 use crate::spec::{self, Action, Rule};
@@ -138,7 +139,7 @@ impl Survey<'_> {
                 _ if row.expires_ms != 0 => "it has an end date",
                 _ if groups.any(|it| !self.state.member_end_dates(&it).is_empty()) => "its members have end dates",
                 None if has_conditions(&row) => "its conditions are written in Cedar",
-                None if row.template.contains("\"egress\"") => "its actions are written in Cedar",
+                None if names_egress(&row) => "its actions are written in Cedar",
                 _ if self.is_entangled(row.id()) => "its application is nested in another that has `inclusive: true`",
                 rule => {
                     let when = rule.as_ref().map(|rule| (rule.when.clone(), rule.unless.clone()));
@@ -169,8 +170,7 @@ impl Survey<'_> {
         let is_named = |exit: rows::Segment| {
             limits.as_ref().is_none_or(|all| all.contains(&exit.id()) || exit.groups.iter().any(|it| all.contains(it)))
         };
-        row.template.contains("\"egress\"")
-            && self.segments.exits().filter_map(|(_, id)| self.state.by_id(id)).any(is_named)
+        names_egress(row) && self.segments.exits().filter_map(|(_, id)| self.state.by_id(id)).any(is_named)
     }
 
     /// Returns true if a permit applies to a segment that must stay as it is.
@@ -248,6 +248,9 @@ impl Survey<'_> {
 }
 
 fn has_conditions(policy: &rows::Policy) -> bool {
-    let template: serde_json::Value = serde_json::from_str(&policy.template).unwrap_or_default();
-    template["conditions"].as_array().is_none_or(|conditions| !conditions.is_empty())
+    !Tree::parse(&policy.template).is_ok_and(|tree| tree.clauses.is_empty())
+}
+
+fn names_egress(policy: &rows::Policy) -> bool {
+    Tree::parse(&policy.template).is_ok_and(|tree| tree.names_action(ActionKind::Egress))
 }

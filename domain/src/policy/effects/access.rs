@@ -14,9 +14,10 @@ use crate::policy::accounts::{self, Account};
 use crate::policy::entitlement::{can_vary, claims_vary_for_workloads, settled};
 use crate::policy::entity::EntityKind;
 use crate::policy::evaluate::judged;
-use crate::policy::index::{Loaded, Scope, bound, reads_name};
+use crate::policy::expression::Expression as _;
+use crate::policy::loaded::{Loaded, Scope};
+use crate::policy::reads::{Tags, reads_name};
 use crate::policy::subject::Subject;
-use crate::policy::template::{Tags, conjuncts};
 use crate::policy::{Context, Fact, Principal, Reason, Request, SAME_SERVER, Verdict, profiles};
 use crate::rows::{Posture, Reference, Segment, User, WebApplication};
 use crate::segment::Matched;
@@ -226,13 +227,13 @@ fn conditions(
             ids().any(|id| is_own(id) || subject.predecessors.contains(id) || subject.former_groups.contains(id));
         serde_json::json!([reference.id.as_ref().is_some_and(is_own), is_namesake, Vec::from_iter(wider)]).to_string()
     };
-    let Ok(json) = bound(&policy.row, relation) else {
+    let Ok(tree) = policy.bound(relation) else {
         return [Condition::Unreadable(policy.row.template.clone())].into();
     };
     let mut found = BTreeSet::new();
-    for clause in json["conditions"].as_array().into_iter().flatten() {
-        let parts = if clause["kind"] == "when" { conjuncts(&clause["body"]) } else { vec![&clause["body"]] };
-        for part in parts.into_iter().filter(|it| can_vary(it, claims_vary)) {
+    for clause in &tree.clauses {
+        let parts = if clause.is_exception { vec![&clause.body] } else { clause.body.conjuncts() };
+        for part in parts.into_iter().filter(|part| can_vary(part, claims_vary)) {
             let mut tags = Tags::default();
             tags.scan(part);
             let is_read = |(name, _): &(&String, _)| tags.attributes.iter().any(|it| it.eq_ignore_ascii_case(name));
@@ -243,7 +244,7 @@ fn conditions(
                 false => (subject.group_aliases.clone(), subject.disabled_groups.clone()),
             };
             found.insert(Condition::Clause {
-                is_exception: clause["kind"] == "unless",
+                is_exception: clause.is_exception,
                 expression: part.to_string(),
                 attributes,
                 group_aliases,

@@ -8,7 +8,7 @@ use crate::Id;
 use crate::name::Host;
 use crate::policy::entitlement::{port_edges, sample_hosts, segments_of};
 use crate::policy::entity::EntityKind;
-use crate::policy::index::{Loaded, Scope};
+use crate::policy::loaded::{Loaded, Scope};
 use crate::policy::reach::members;
 use crate::policy::subject::Subject;
 use crate::policy::{Principal, changed_profiles, is_about_talk, profiles};

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::index::{Loaded, Scope};
+use super::loaded::{Loaded, Scope};
 use super::{PolicyIndex, Principal};
 use crate::segment::SegmentIndex;
 use crate::state::State;

@@ -7,7 +7,7 @@ use super::concerned::{Audience, open_applications, principal_of};
 use super::{BATCH, IndexedState};
 use crate::policy::entitlement::segments_of;
 use crate::policy::evaluate::resource_scopes;
-use crate::policy::index::Loaded;
+use crate::policy::loaded::Loaded;
 use crate::policy::reach::members;
 use crate::policy::same_server::{Way, possible_aliases};
 use crate::policy::{Context, Principal, claims};

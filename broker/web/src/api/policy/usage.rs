@@ -26,7 +26,6 @@ use selvedge_domain::state::{IndexKey, Table};
 use selvedge_domain::usage::{Application, Draft, Part, Standing, Survey, Use, merged};
 use selvedge_domain::{Id, State as Applied, agent};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use utoipa::ToSchema;
 
 use super::objects::of_kind;
@@ -390,9 +389,8 @@ pub(crate) async fn of_policies(
         let created = created(&state);
         let view = |row: rows::Policy| {
             let used = collected.policies.get(&row.name).copied();
-            let template: Value = serde_json::from_str(&row.template).unwrap_or_default();
             PolicyUseView {
-                effect: template["effect"].as_str().unwrap_or_default().to_owned(),
+                effect: if row.is_deny() { "forbid" } else { "permit" }.to_owned(),
                 simulated: row.mode() == rows::PolicyMode::Simulate,
                 times: used.unwrap_or_default().times,
                 last_ms: used.map(|used| used.last_ms),

@@ -6,7 +6,6 @@ use selvedge_domain::State;
 use selvedge_domain::rows::{self, Directory, Policy, PolicyMode, PortalToken, Segment};
 use selvedge_domain::spec::{Conditions, Object, OpenPath, WebApplication};
 use selvedge_domain::state::IndexKey;
-use serde_json::Value;
 
 pub(crate) fn surprises(before: &State, state: &State, applied: &[&Object]) -> Vec<String> {
     let applications = applied.iter().filter_map(|object| match object {
@@ -62,7 +61,7 @@ fn unknown_directory(state: &State, application: &WebApplication) -> Option<Stri
 
 fn closed(state: &State, application: &WebApplication) -> Option<String> {
     let WebApplication { name, segment, open_paths, .. } = application;
-    (!open_paths.is_empty() && !has_policy(state, segment, permits_anonymous)).then(|| {
+    (!open_paths.is_empty() && !has_policy(state, segment, Policy::permits_anonymous)).then(|| {
         format!("the open paths of `{name}` stay closed without `allow: {{anonymous: true, segments: [{segment}]}}`")
     })
 }
@@ -102,11 +101,6 @@ fn keeps_clients_out(policy: &Policy) -> bool {
         (Some(when), None) => types(when).is_some_and(|types| types.contains("client") && types.contains("workload")),
         _ => false,
     }
-}
-
-fn permits_anonymous(policy: &Policy) -> bool {
-    let template: Value = serde_json::from_str(&policy.template).unwrap_or_default();
-    template["effect"] == "permit" && template["principal"]["entity_type"] == "Anonymous"
 }
 
 /// Returns true if an enforced policy of some kind may be about a segment.

@@ -5,11 +5,11 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use cedar_policy::pst::{BinaryOp, Expr, PatternElem};
 
 use super::destinations::{DestinationSet, Destinations};
 use crate::name::{Host, is_private};
-use crate::policy::{DeniedHosts, Effects};
+use crate::policy::{ActionKind, DeniedHosts, Effects, Expression as _, Tree, pattern_texts};
 use crate::rows::{Delegation, Policy, PolicyMode, PortRange, Segment};
 use crate::{Id, State};
 
@@ -46,14 +46,14 @@ impl Restrictions {
             if policy.allow.is_some() {
                 continue;
             }
-            let Ok(template) = serde_json::from_str::<Value>(&policy.template) else {
+            let Ok(tree) = Tree::parse(&policy.template) else {
                 found.denies_host = true;
                 continue;
             };
-            let forbids = template["effect"] == "forbid" && template["action"]["entity"]["id"] != "egress";
-            found.denies_host |= forbids && tests_host(&template["conditions"], &allotted);
-            denied_hosts.extend(&DeniedHosts::of(&template));
-            let effects = Effects::of_json(&template);
+            let forbids = tree.forbids() && !tree.is_only_about(ActionKind::Egress);
+            found.denies_host |= forbids && tree.clauses.iter().any(|clause| tests_host(&clause.body, &allotted));
+            denied_hosts.extend(&DeniedHosts::of(&tree));
+            let effects = Effects::of_tree(&tree);
             for (at, place) in policy.references.iter().enumerate().filter(|(_, it)| it.kind.starts_with("Segment")) {
                 if !effects.admits(at) {
                     denied.extend(place.id);
@@ -185,32 +185,27 @@ fn is_same_route(old: &Segment, new: &Segment) -> bool {
         && (&old.weights, old.balance) == (&new.weights, new.balance)
 }
 
-/// Returns true if a condition, in Cedar's JSON form, may tell hosts of an allotment apart.
-fn tests_host(condition: &Value, allotted: &Destinations) -> bool {
-    let is_host = |operand: &Value| operand["."]["attr"] == "host";
-    let may_be_allotted = |operand: &Value| {
-        let text = operand["Value"].as_str().filter(|text| text.is_ascii());
+/// Returns true if a condition may tell hosts of an allotment apart.
+fn tests_host(condition: &Expr, allotted: &Destinations) -> bool {
+    let is_host = |operand: &Expr| matches!(operand, Expr::GetAttr { attr, .. } if attr == "host");
+    let may_be_allotted = |operand: &Expr| {
+        let text = operand.as_text().filter(|text| text.is_ascii());
         text.and_then(|text| Host::parse(text).ok()).is_none_or(|host| allotted.has(&host))
     };
     match condition {
         _ if is_host(condition) => true,
-        Value::Array(items) => items.iter().any(|item| tests_host(item, allotted)),
-        Value::Object(fields) => fields.iter().any(|(operator, it)| match operator.as_str() {
-            "==" | "!=" if is_host(&it["left"]) => may_be_allotted(&it["right"]),
-            "contains" if is_host(&it["right"]) => {
-                it["left"]["Set"].as_array().is_none_or(|hosts| hosts.iter().any(may_be_allotted))
-            }
-            "like" if is_host(&it["left"]) => it["pattern"].as_array().is_none_or(|parts| may_match(parts, allotted)),
-            _ => tests_host(it, allotted),
-        }),
-        _ => false,
+        Expr::BinaryOp { op: BinaryOp::Eq | BinaryOp::NotEq, left, right } if is_host(left) => may_be_allotted(right),
+        Expr::BinaryOp { op: BinaryOp::Contains, left, right } if is_host(right) => {
+            left.as_set().is_none_or(|hosts| hosts.iter().any(|host| may_be_allotted(host)))
+        }
+        Expr::Like { expr, pattern } if is_host(expr) => may_match(pattern, allotted),
+        _ => condition.operands().into_iter().any(|operand| tests_host(operand, allotted)),
     }
 }
 
 /// Judges a pattern of `like` by what follows its last wildcard.
-fn may_match(pattern: &[Value], allotted: &Destinations) -> bool {
-    let literals = pattern.iter().rev().map_while(|part| part["Literal"].as_str());
-    let suffix = literals.fold(String::new(), |rest, literal| format!("{literal}{rest}"));
+fn may_match(pattern: &[PatternElem], allotted: &Destinations) -> bool {
+    let suffix = pattern_texts(pattern).pop().expect("even an empty pattern has one text");
     let may_be_address = suffix.chars().all(|c| c.is_ascii_hexdigit() || ".:".contains(c));
     let mut hosts = allotted.hosts.iter().map(ToString::to_string);
     may_be_address || hosts.any(|host| host.ends_with(&suffix) || suffix.ends_with(host.trim_start_matches('*')))
