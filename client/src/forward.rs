@@ -267,6 +267,7 @@ impl<R: Fn(Report) + Sync> Served<'_, R> {
             | Error::Reauthenticate
             | Error::StepUp { .. }
             | Error::Posture { .. }
+            | Error::DeviceUnapproved { .. }
             | Error::Approval { .. }
             | Error::Upgrade => StatusCode::FORBIDDEN,
             Error::TimedOut(_) => StatusCode::GATEWAY_TIMEOUT,

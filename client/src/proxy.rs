@@ -150,6 +150,7 @@ fn code_of(error: &Error) -> u8 {
         | Error::Reauthenticate
         | Error::StepUp { .. }
         | Error::Posture { .. }
+        | Error::DeviceUnapproved { .. }
         | Error::Approval { .. }
         | Error::Upgrade => 2,
         _ => 1,

@@ -148,7 +148,11 @@ pub(super) async fn progress(visitor: Visitor) -> Result<Json<ImportProgress>, S
 }
 
 pub(super) async fn page(visitor: &Visitor, mut entered: Entered) -> Response {
-    let answer = match ask(visitor, &entered).await {
+    let answer = match entered.step {
+        Step::Invite => ask(visitor, &entered).await,
+        _ => crate::preview::in_time(ask(visitor, &entered)).await,
+    };
+    let answer = match answer {
         Ok(answer) => answer,
         Err(refused) if !entered.resend.is_empty() => return refused.page(),
         Err(refused) => {

@@ -57,6 +57,7 @@ mod overview;
 mod people;
 mod phones;
 mod policies;
+mod preview;
 mod receivers;
 mod recent;
 mod recent_changes;

@@ -223,13 +223,13 @@ pub(super) async fn review(visitor: Visitor, Form(draft): Form<Draft>) -> Respon
 
 /// The same for a change that was not written here, with warnings about it.
 pub(super) async fn reviewed(visitor: Visitor, draft: Draft, warnings: Vec<String>) -> Response {
-    let outcome = examined(&visitor, &draft).await;
+    let outcome = crate::preview::in_time(examined(&visitor, &draft)).await;
     shown(&visitor, draft, warnings, outcome).await
 }
 
 /// The same for a form, which shows a refusal itself.
 pub(super) async fn of_form(visitor: &Visitor, draft: Draft, warnings: Vec<String>) -> Result<Response, Refused> {
-    let outcome = examined(visitor, &draft).await?;
+    let outcome = crate::preview::in_time(examined(visitor, &draft)).await?;
     Ok(shown(visitor, draft, warnings, Ok(outcome)).await)
 }
 

@@ -60,11 +60,10 @@ pub async fn record_access_changes(context: Arc<JobsContext>) {
                 let history = shared.cluster.history(&present);
                 records(&present, from, start.as_deref(), history, &shared.decider.indexes(&present))
             });
-            let Ok((records, is_whole)) = found.await else {
-                tracing::error!("cannot compare two states: some gains and losses of access have no record");
-                (done, needs_mark) = (Some(state), true);
-                continue;
-            };
+            let (records, is_whole) = found.await.unwrap_or_else(|_| {
+                tracing::error!("cannot compare two states: some gains and losses of access are recorded as unknown");
+                (vec![gap(&state, state.history().time_ms)], true)
+            });
             rest = (begun.elapsed() * REST_FACTOR).clamp(INTERVAL, REST_MAX);
             // Older history may be on its way from another broker.
             if !is_whole && waiting_since.get_or_insert(begun).elapsed() < HISTORY_WAIT {

@@ -148,7 +148,7 @@ impl PolicyIndex {
             let mut denied = Denied::default();
             for loaded in self.all().filter(|loaded| loaded.row.allow.is_none() && !loaded.row.expired) {
                 let row = &loaded.row;
-                let effects = super::Effects::of(&row.template);
+                let effects = loaded.effects();
                 let places = row.references.iter().enumerate().filter(|(_, it)| it.kind.starts_with("Segment"));
                 for id in places.filter(|(at, _)| !effects.admits(*at)).filter_map(|(_, reference)| reference.id) {
                     *denied.resources.entry(id).or_default() |= row.scope.is_none();

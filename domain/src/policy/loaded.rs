@@ -15,7 +15,7 @@ use super::reads::{Tags, Times, asked_of, reads_name};
 use super::template::{self, Head, Named, Operator, reference_number};
 use super::tree::Tree;
 use super::variation::Literals;
-use super::{PolicyRef, cautious};
+use super::{Effects, PolicyRef, cautious};
 use crate::id::Id;
 use crate::rows::{self, PolicyMode};
 
@@ -87,7 +87,7 @@ pub(super) struct Body {
 
 impl Loaded {
     pub fn new(row: rows::Policy) -> Self {
-        let head = Head::of(&row);
+        let head = Head::of(&row.template);
         let may_forbid = head.as_ref().is_none_or(|head| head.effect == template::Effect::Forbid);
         let scopes = head.and_then(|head| Some([Scope::of(head.principal, &row)?, Scope::of(head.resource, &row)?]));
         let mut loaded = Self {
@@ -139,6 +139,14 @@ impl Loaded {
             alternatives(&self.row, &other, condition)?;
         }
         None
+    }
+
+    /// Whether its references grant access or take it away.
+    pub fn effects(&self) -> Effects<'_> {
+        match self.mentions(&["__entity"]).then(|| self.tree()) {
+            Some(Ok(tree)) => Effects::of_tree(tree),
+            _ => Effects::of(&self.row.template),
+        }
     }
 
     /// Returns true if it reads the age of an approval.
@@ -274,8 +282,8 @@ impl Body {
 
 impl Scope {
     fn of(constraint: template::Constraint, row: &rows::Policy) -> Option<Self> {
-        let named = constraint.entity.or(constraint.within.map(|within| within.entity));
-        match (constraint.op, named, constraint.entity_type) {
+        let entity_type = constraint.entity_type;
+        match (constraint.op, constraint.named(), entity_type) {
             (Operator::All, None, None) => Some(Self::Any),
             (Operator::Equals | Operator::In | Operator::Is, Some(Named { kind, id }), _) => {
                 Self::entity(row, kind, &id)

@@ -4,13 +4,15 @@
 //! apart. No session is admitted by this.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::loaded::Loaded;
 use super::subject::Subject;
 use super::variation::{self, Variation};
-use super::{Context, PolicyIndex, Reason, Request, claims, decide};
+use super::{Context, PolicyIndex, Reason, Request, decide};
 use crate::segment::SegmentIndex;
 use crate::state::State;
 
@@ -25,11 +27,13 @@ pub enum Circumstance {
     Address,
     /// The country of that address.
     Country,
+    /// The region of the broker that decides.
+    Broker,
     /// The caller's operating system.
     Platform,
     /// The program that connects, and whether its connection is forwarded.
     Program,
-    /// The posture of the user's device.
+    /// The user's device, and its posture.
     Device,
     /// How and when the user has signed in.
     SignIn,
@@ -54,7 +58,8 @@ impl Circumstance {
             Self::Country => "the country",
             Self::Platform => "the operating system",
             Self::Program => "the program",
-            Self::Device => "the device's posture",
+            Self::Device => "the device",
+            Self::Broker => "the broker's region",
             Self::SignIn => "the way of signing in",
             Self::Claims => "the identity token's claims",
         };
@@ -81,11 +86,29 @@ impl Outlook {
         let subject = Subject::standing(state, request.principal, &request.context).ok();
         let Some(mut subject) = subject.filter(|_| is_by_policy && !open.is_empty()) else { return outlook };
         subject.enable_groups();
-        let relevant = subject.candidates(policies, &verdict).into_iter().filter(|policy| !policy.is_simulated());
-        let is_claim = |name: &str| claims::is_from_token(state, request.principal, name);
-        let mut variations = variation::of(relevant.map(|policy| policy.literals()), is_claim);
-        variations.retain(|variation| open.contains(&variation.circumstance));
-        if variations.is_empty() {
+        let mut relevant = subject.candidates(policies, &verdict);
+        relevant.retain(|policy| !policy.is_simulated());
+        let variations_of = |policies: &[&Arc<Loaded>]| {
+            let mut variations =
+                variation::of(state, request.principal, policies.iter().map(|policy| policy.literals()));
+            variations.retain(|variation| open.contains(&variation.circumstance));
+            variations
+        };
+        let needs_device =
+            |policy: &&Arc<Loaded>| open.contains(&Circumstance::Device) && policy.literals().reads_device;
+        let always_denies = |policy: &&Arc<Loaded>| {
+            policy.forbids()
+                && verdict.deciding.iter().any(|deciding| deciding.id == policy.row.id())
+                && !needs_device(policy)
+                && variations_of(&[policy]).is_empty()
+        };
+        if relevant.iter().any(always_denies) {
+            return outlook;
+        }
+        outlook.depends_on.extend(relevant.iter().any(needs_device).then_some(Circumstance::Device));
+        let variations = variations_of(&relevant);
+
+        if variations.is_empty() && outlook.depends_on.is_empty() {
             return outlook;
         }
 

@@ -148,3 +148,10 @@ fn the_access_map_of_an_application_has_the_denies_of_a_wider_one() {
     let paths = access_map::paths(state, &SegmentIndex::build(state), &PolicyIndex::build(state), focus);
     assert_eq!(Vec::from_iter(paths.iter().map(|path| path.policy.as_str())), ["stop"]);
 }
+
+#[test]
+fn a_deny_without_conditions_is_definite_however_many_circumstances_the_permits_have() {
+    let permits = (0..13).map(|number| ("allow", format!("when: {{login_method: [m{number}]}}")));
+    let outlook = Office::new(&Vec::from_iter(permits.chain([("deny", "segments: [crm]".to_owned())]))).outlook();
+    assert_eq!(outlook, Outlook { allowed_in: None, depends_on: BTreeSet::new() });
+}

@@ -5,8 +5,9 @@
 use cedar_policy::pst::{BinaryOp, Expr};
 
 use super::cautious::folded;
-use super::claims::is_groups;
+use super::claims::{GROUPS, is_groups};
 use super::expression::Expression as _;
+use super::template::mentions;
 use super::tree::Tree;
 
 /// What being in a group does to a policy's verdict.
@@ -28,7 +29,9 @@ pub(crate) struct GroupTest {
 /// The comparisons with `groups` in a stored policy.
 pub(crate) fn group_tests(template: &str) -> Vec<GroupTest> {
     let mut tests = Vec::new();
-    match Tree::parse_if(template, &["getTag"]) {
+    // The name of an attribute is always written out.
+    let may_read_groups = mentions(template, &["getTag"]) && mentions(&template.to_ascii_lowercase(), &[GROUPS]);
+    match may_read_groups.then(|| Tree::parse(template)) {
         None => {}
         Some(Err(_)) => tests.push(GroupTest { polarity: Polarity::Either, value: None }),
         Some(Ok(tree)) => {

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use cedar_policy::pst::{BinaryOp, Expr};
 
 use super::expression::{Expression as _, entity};
-use super::template::reference_number;
+use super::template::{self, Head, mentions, reference_number};
 use super::tree::Tree;
 use crate::register::Usage;
 
@@ -53,7 +53,12 @@ impl<'a> Effects<'a> {
     }
 
     fn references(&self) -> Option<&ByEffect> {
-        self.references.get_or_init(|| Tree::parse(self.template).ok().as_ref().map(ByEffect::of)).as_ref()
+        // Most policies have references only in their scope, which is far quicker to read.
+        let read = || match mentions(self.template, &["__entity"]) {
+            true => Tree::parse(self.template).ok().as_ref().map(ByEffect::of),
+            false => Head::of(self.template).map(ByEffect::of_scope),
+        };
+        self.references.get_or_init(read).as_ref()
     }
 }
 
@@ -67,6 +72,15 @@ impl ByEffect {
             numbers
         });
         Self { may_grant, may_restrict }
+    }
+
+    fn of_scope(Head { effect, principal, resource, .. }: Head) -> Self {
+        let numbers =
+            [principal, resource].into_iter().filter_map(|scope| reference_number(&scope.named()?.id)).collect();
+        match effect {
+            template::Effect::Permit => Self { may_grant: numbers, may_restrict: BTreeSet::new() },
+            template::Effect::Forbid => Self { may_grant: BTreeSet::new(), may_restrict: numbers },
+        }
     }
 }
 

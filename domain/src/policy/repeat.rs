@@ -62,6 +62,12 @@ impl Inputs {
         &self.context
     }
 
+    /// The same inputs for a request for this account.
+    pub fn with_account(mut self, account: super::Account) -> Self {
+        self.context.account = Some(account);
+        self
+    }
+
     /// Decides about an endpoint with these segments and policies.
     pub fn decide(&self, segments: &SegmentIndex, policies: &PolicyIndex, endpoint: &Endpoint, at_ms: u64) -> Verdict {
         judged(segments, policies, &self.request(endpoint, at_ms), self.standing([policies]))

@@ -23,7 +23,7 @@ pub fn is_about_talk(policy: &rows::Policy) -> bool {
     let is_talk = |Head { action, .. }| {
         action.op == Operator::Equals && action.entity.is_some_and(|named| named.id == ActionKind::Talk.name())
     };
-    policy.template.contains("\"talk\"") && Head::of(policy).is_some_and(is_talk)
+    policy.template.contains("\"talk\"") && Head::of(&policy.template).is_some_and(is_talk)
 }
 
 /// All policies about `talk`.

@@ -124,20 +124,27 @@ pub(super) struct Named {
 
 impl Head {
     /// None if the stored form cannot be read.
-    pub fn of(policy: &Policy) -> Option<Self> {
-        serde_json::from_str(&policy.template).ok()
+    pub fn of(template: &str) -> Option<Self> {
+        serde_json::from_str(template).ok()
+    }
+}
+
+impl Constraint {
+    /// The entity after `==` or `in`.
+    pub fn named(self) -> Option<Named> {
+        self.entity.or(self.within.map(|within| within.entity))
     }
 }
 
 impl Policy {
     /// Returns true for a deny, and for a policy that cannot be read, which denies too.
     pub fn is_deny(&self) -> bool {
-        Head::of(self).is_none_or(|head| head.effect == Effect::Forbid)
+        Head::of(&self.template).is_none_or(|head| head.effect == Effect::Forbid)
     }
 
     /// Returns true for a permit whose scope says `principal is Anonymous`.
     pub fn permits_anonymous(&self) -> bool {
-        Head::of(self).is_some_and(|head| {
+        Head::of(&self.template).is_some_and(|head| {
             head.effect == Effect::Permit && head.principal.entity_type == Some(EntityKind::Anonymous)
         })
     }

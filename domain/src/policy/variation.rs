@@ -8,8 +8,10 @@ use ipnet::IpNet;
 
 use super::expression::{Expression as _, pattern_texts};
 use super::tree::Tree;
-use super::{Circumstance, Context, ELSEWHERE, Fact, PLATFORMS};
+use super::{Circumstance, Context, ELSEWHERE, Fact, PLATFORMS, Principal, claims};
+use crate::rows::Broker;
 use crate::segment::parse_network;
+use crate::state::State;
 
 /// Stands for every text that no policy names.
 const OTHER: &str = "?";
@@ -18,6 +20,7 @@ const OTHER: &str = "?";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Field {
     Source,
+    BrokerRegion,
     Country,
     Platform,
     Program,
@@ -38,6 +41,8 @@ pub(super) struct Literals {
     fields: BTreeMap<Field, BTreeSet<String>>,
     /// For each condition on an attribute of the principal: its name, and the texts.
     attributes: Vec<(String, BTreeSet<String>)>,
+    /// It reads which device is used. That cannot be varied, because a device must exist to have access.
+    pub reads_device: bool,
 }
 
 /// One independent choice.
@@ -50,6 +55,7 @@ pub(super) struct Variation {
 /// One value of a field. For a set, whether it has one element.
 pub(super) enum Value {
     Source(IpAddr),
+    BrokerRegion(String),
     Country(String),
     Platform(&'static str),
     Program(Option<String>),
@@ -67,16 +73,20 @@ pub(super) enum Value {
 }
 
 /// The choices that matter to any of these policies. Of the principal's attributes, only claims can vary.
-pub(super) fn of<'a>(policies: impl Iterator<Item = &'a Literals>, is_claim: impl Fn(&str) -> bool) -> Vec<Variation> {
+pub(super) fn of<'a>(
+    state: &State,
+    principal: Principal,
+    policies: impl Iterator<Item = &'a Literals>,
+) -> Vec<Variation> {
     let mut fields = BTreeMap::<Field, BTreeSet<&String>>::new();
     let mut attributes = BTreeMap::<&String, BTreeSet<&BTreeSet<String>>>::new();
     for literals in policies {
         literals.fields.iter().for_each(|(field, texts)| fields.entry(*field).or_default().extend(texts));
         literals.attributes.iter().for_each(|(name, texts)| _ = attributes.entry(name).or_default().insert(texts));
     }
-    attributes.retain(|name, _| is_claim(name));
+    attributes.retain(|name, _| claims::is_from_token(state, principal, name));
     let claims = attributes.into_iter().flat_map(|(name, conditions)| claim_variations(name, &conditions));
-    fields.into_iter().flat_map(|(field, texts)| field.variations(&texts)).chain(claims).collect()
+    fields.into_iter().flat_map(|(field, texts)| field.variations(state, &texts)).chain(claims).collect()
 }
 
 /// Texts that occur in the same conditions vary together, so that a long list is one choice.
@@ -95,7 +105,10 @@ fn claim_variations(name: &str, conditions: &BTreeSet<&BTreeSet<String>>) -> Vec
 
 impl Literals {
     pub fn of(policy: &Tree) -> Self {
-        let mut literals = Self::default();
+        let is_device = |path: Vec<&str>| path == ["observed", "device"];
+        let reads_device =
+            policy.nodes().filter_map(|node| node.context_path().or_else(|| node.tested_path())).any(is_device);
+        let mut literals = Self { reads_device, ..Self::default() };
         policy.clauses.iter().for_each(|clause| literals.add(&clause.body));
         literals
     }
@@ -133,6 +146,7 @@ impl Value {
         };
         match self {
             Self::Source(address) => context.source = Some(*address),
+            Self::BrokerRegion(name) => context.broker_region.clone_from(name),
             Self::Country(code) => context.country = Some(code.clone()),
             Self::Platform(name) => context.claimed.get_or_insert_default().platform = Some((*name).to_owned()),
             Self::Program(name) => context.claimed.get_or_insert_default().program.clone_from(name),
@@ -171,6 +185,7 @@ impl Field {
     fn named(attribute: &str) -> Option<Self> {
         Some(match attribute {
             "source" => Self::Source,
+            "broker_region" => Self::BrokerRegion,
             "country" => Self::Country,
             "platform" => Self::Platform,
             "program" => Self::Program,
@@ -187,7 +202,7 @@ impl Field {
         })
     }
 
-    fn variations(self, texts: &BTreeSet<&String>) -> Vec<Variation> {
+    fn variations(self, state: &State, texts: &BTreeSet<&String>) -> Vec<Variation> {
         let named = || texts.iter().map(|text| (*text).clone());
         let or_other = |other: &str| named().chain([other.to_owned()]);
         let flag = |value: fn(bool) -> Value| vec![vec![value(false), value(true)]];
@@ -196,6 +211,13 @@ impl Field {
         };
         let (circumstance, choices) = match self {
             Self::Source => (Circumstance::Address, vec![addresses(texts).into_iter().map(Value::Source).collect()]),
+            Self::BrokerRegion => {
+                let regions = state.rows::<Broker>().filter(|broker| !broker.removed).map(|broker| broker.region);
+                (
+                    Circumstance::Broker,
+                    vec![BTreeSet::from_iter(regions).into_iter().map(Value::BrokerRegion).collect()],
+                )
+            }
             Self::Country => (Circumstance::Country, vec![or_other(ELSEWHERE).map(Value::Country).collect()]),
             Self::Platform => (Circumstance::Platform, vec![PLATFORMS.map(Value::Platform).into()]),
             Self::Program => {
@@ -211,7 +233,11 @@ impl Field {
             Self::Firewall => (Circumstance::Device, flag(Value::Firewall)),
             Self::ScreenLock => (Circumstance::Device, flag(Value::ScreenLock)),
         };
-        choices.into_iter().map(|values| Variation { circumstance, values }).collect()
+        choices
+            .into_iter()
+            .filter(|values| !values.is_empty())
+            .map(|values| Variation { circumstance, values })
+            .collect()
     }
 }
 

@@ -7,9 +7,13 @@ const PHONE = { width: 360, height: 740 };
 /** What is wrong with the looks of pages; all of it is reported at the end. */
 const flaws = [];
 
-/** Notes what axe-core finds serious, and whether the page is wider than the window. */
+const PROTOCOL_TERMS = /Idempotency-Key|If-Match|If-None-Match|Prefer: |outcome_unknown/i;
+
+/** Notes protocol terms, what axe-core finds serious, and whether the page is wider than the window. */
 async function look(page, dir, name) {
   await page.waitForLoadState();
+  const term = (await page.content()).match(PROTOCOL_TERMS);
+  if (term) flaws.push(`${name} shows ${term[0]}`);
   const size = page.viewportSize();
   await page.setViewportSize(DESKTOP);
   for (const colorScheme of ['light', 'dark']) {

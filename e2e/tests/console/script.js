@@ -5,6 +5,7 @@ const { createHmac } = require('node:crypto');
 const { createInterface } = require('node:readline');
 const { chromium } = require('playwright-core');
 const { DESKTOP, flaws, look } = require('./looks');
+const { submitTwice } = require('./twice');
 
 const [executablePath, origin, token, dir, ...args] = process.argv.slice(2);
 
@@ -48,7 +49,8 @@ async function run(steps, options = {}) {
     return (await answers.next()).value;
   };
   const newPage = async (given = {}) => {
-    const page = await (await browser.newContext({ ignoreHTTPSErrors: true, viewport: DESKTOP, ...given })).newPage();
+    const context = await browser.newContext({ ignoreHTTPSErrors: true, viewport: DESKTOP, ...given });
+    const page = await (await submitTwice(context)).newPage();
     return page.on('pageerror', (error) => flaws.push(error));
   };
   try {

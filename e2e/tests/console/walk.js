@@ -5,6 +5,7 @@ const assert = require('node:assert/strict');
 const { mkdirSync } = require('node:fs');
 const { chromium } = require('playwright-core');
 const { DESKTOP, flaws, look } = require('./looks');
+const { submitTwice } = require('./twice');
 
 const [executablePath, url, auditorToken, dir] = process.argv.slice(2);
 
@@ -29,6 +30,11 @@ const DETAILS = {
 
 const check = (page, name) => look(page, dir, name);
 
+async function newPage(browser) {
+  const context = await browser.newContext({ ignoreHTTPSErrors: true, viewport: DESKTOP });
+  return (await submitTwice(context)).newPage();
+}
+
 async function open(page, path) {
   const response = await page.goto(`${url}${path}`);
   assert.equal(response.status(), 200, `${path}: ${await page.locator('body').innerText()}`);
@@ -36,7 +42,7 @@ async function open(page, path) {
 }
 
 async function signedOut(browser) {
-  const page = await (await browser.newContext({ ignoreHTTPSErrors: true, viewport: DESKTOP })).newPage();
+  const page = await newPage(browser);
   for (const path of PAGES) {
     await page.goto(`${url}${path}`);
     assert.equal(new URL(page.url()).pathname, '/console/sign-in', `${path} without a login leads to ${page.url()}`);
@@ -49,7 +55,7 @@ async function signedOut(browser) {
 
 /** Signs in through the demo's identity provider. */
 async function operator(browser) {
-  const page = await (await browser.newContext({ ignoreHTTPSErrors: true, viewport: DESKTOP })).newPage();
+  const page = await newPage(browser);
   await page.goto(url);
   await page.getByRole('link', { name: /your account/ }).click();
   await page.getByRole('link', { name: /operator@/ }).click();
@@ -175,7 +181,7 @@ async function discover(page) {
 
 /** Somebody without a role asks for access, sees nothing else, and gets it from an administrator. */
 async function request(page, browser) {
-  const other = await (await browser.newContext({ ignoreHTTPSErrors: true, viewport: DESKTOP })).newPage();
+  const other = await newPage(browser);
   await other.goto(url);
   await other.getByRole('link', { name: /your account/ }).click();
   await other.getByRole('link', { name: /allowed@/ }).click();
@@ -320,7 +326,7 @@ async function search(page) {
 
 /** Sees everything, and is offered nothing that the role does not permit. */
 async function auditor(browser) {
-  const page = await (await browser.newContext({ ignoreHTTPSErrors: true, viewport: DESKTOP })).newPage();
+  const page = await newPage(browser);
   await page.goto(`${url}/sign-in`);
   await page.getByLabel('token').fill(auditorToken);
   await page.getByRole('button', { name: 'Sign in' }).click();

@@ -32,7 +32,11 @@ fn a_running_client_gets_access_once_its_device_is_approved_in_a_browser() {
             shop.deployment
                 .spawn("client", &["client", "connect", &target, "--listen", &listen, "--state", text(&state)]);
             wait("the client", || TcpStream::connect(listener).is_ok());
-            assert!(exchange(listener).is_err());
+            wait("the reason for the refusal", || {
+                assert!(exchange(listener).is_err());
+                let log = std::fs::read_to_string(shop.deployment.log("client")).expect("a log");
+                log.contains("waiting for an administrator's approval")
+            });
             let why = shop.deployment.says("explain --user ann@test.example --device laptop shop");
             assert!(why.contains("waiting for an administrator's approval"), "{why}");
             for words in ["status", "doctor", "why shop.internal", "ping shop.internal"] {

@@ -85,6 +85,12 @@ pub(super) async fn open(
     };
     let error = match outcome {
         Ok(tunnel) => return Ok(tunnel),
+        // The same for every host, so it reveals nothing about them.
+        Err(Error::NoSuchName { .. })
+            if Box::pin(client.status_now()).await.is_ok_and(|status| status.awaits_approval) =>
+        {
+            Error::DeviceUnapproved { help: None }
+        }
         Err(error) => error,
     };
     ::metrics::counter!(metrics::SESSIONS_ENDED, "code" => code).increment(1);

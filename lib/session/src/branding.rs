@@ -17,7 +17,9 @@ impl Client {
 
     /// Adds the help contact to a denial that users may not be able to resolve themselves.
     pub(crate) async fn with_help(&self, mut error: Error) -> Error {
-        if let Error::NoSuchName { help, .. } | Error::Posture { help, .. } = &mut error {
+        if let Error::NoSuchName { help, .. } | Error::Posture { help, .. } | Error::DeviceUnapproved { help } =
+            &mut error
+        {
             let branding = match self.own().ok() {
                 Some(own) => own.branding(),
                 None => self.status_now().await.ok().and_then(|status| status.organisation),

@@ -53,6 +53,12 @@ pub enum Error {
         /// The organisation's help contact.
         help: Option<String>,
     },
+    /// This device has no access to anything yet.
+    #[error("{}{}", selvedge_types::notices::AWAITS_APPROVAL, help_text(.help.as_deref()))]
+    DeviceUnapproved {
+        /// The organisation's help contact.
+        help: Option<String>,
+    },
     /// An owner of the application has to approve access first.
     #[error("an owner of `{host}` has to approve access first: {remedy}")]
     Approval {
@@ -169,6 +175,7 @@ impl Error {
             Self::NoSuchName { .. }
             | Self::Blocked { .. }
             | Self::Posture { .. }
+            | Self::DeviceUnapproved { .. }
             | Self::Approval { .. }
             | Self::StepUp { .. } => 1,
             _ => 2,

@@ -9,7 +9,7 @@ use selvedge_domain::policy::PolicyIndex;
 use selvedge_domain::policy::effects::{IndexedState, compare};
 use selvedge_domain::segment::SegmentIndex;
 use selvedge_domain::testing::{self, NODE, Replica};
-use selvedge_domain::{Actor, Body, Id, Outcome, sha256};
+use selvedge_domain::{Actor, Body, Id, Outcome, State, sha256};
 
 use crate::{GROUPS, POLICIES, groups_of, host, text};
 
@@ -118,16 +118,8 @@ fn gain(source: Source, user_count: u64, application_count: u64) -> anyhow::Resu
     let pid = std::process::id();
     take_peak_rss_bytes(pid)?;
     let rss_bytes = rss_bytes(pid)?;
-    let mut samples = Vec::new();
-    for _ in 0..RUNS {
-        let begin = Instant::now();
-        let indexed = IndexedState::new(&before, &indexes.0, &indexes.1);
-        let comparison = compare(&indexed, &indexed.similar(&replica.state), replica.now_ms, &|| true);
-        samples.push(begin.elapsed().as_secs_f64() * 1e3);
-        let gains: usize = comparison.effects.values().map(|principals| principals.len()).sum();
-        ensure!(comparison.is_complete && gains as u64 == user_count * application_count, "{gains} gains were found");
-    }
-    let (ms, mib) = (median(&samples), take_peak_rss_bytes(pid)?.saturating_sub(rss_bytes) >> 20);
+    let ms = time_comparison(&before, &indexes, &replica, usize::try_from(user_count * application_count)?)?;
+    let mib = take_peak_rss_bytes(pid)?.saturating_sub(rss_bytes) >> 20;
     println!("{user_count} users gain {application_count} applications ({source:?}): {ms:.1} ms, {mib} MiB");
     Ok((ms, mib))
 }
@@ -148,22 +140,32 @@ fn milliseconds(user_count: u64) -> anyhow::Result<[f64; 2]> {
     for (figure, (actor, body, expected)) in figures.iter_mut().zip(changes) {
         replica.state = before.clone();
         commit(&mut replica, actor, body)?;
-        let mut samples = Vec::new();
-        for _ in 0..RUNS {
-            let begin = Instant::now();
-            let indexed = IndexedState::new(&before, &indexes.0, &indexes.1);
-            let comparison = compare(&indexed, &indexed.similar(&replica.state), replica.now_ms, &|| true);
-            samples.push(begin.elapsed().as_secs_f64() * 1e3);
-            let gains: usize = comparison.effects.values().map(|principals| principals.len()).sum();
-            ensure!(gains == expected, "{gains} users gain the application, not {expected}");
-        }
-        *figure = median(&samples);
+        *figure = time_comparison(&before, &indexes, &replica, expected)?;
     }
     println!(
         "{user_count} users: comparing takes {:.1} ms for a member, {:.0} ms for a policy",
         figures[0], figures[1]
     );
     Ok(figures)
+}
+
+/// The median milliseconds of comparing `before` with the replica's state, which must find this many gains.
+fn time_comparison(
+    before: &State,
+    (segments, policies): &(SegmentIndex, PolicyIndex),
+    replica: &Replica,
+    expected: usize,
+) -> anyhow::Result<f64> {
+    let mut samples = Vec::new();
+    for _ in 0..RUNS {
+        let begin = Instant::now();
+        let indexed = IndexedState::new(before, segments, policies);
+        let comparison = compare(&indexed, &indexed.similar(&replica.state), replica.now_ms, &|| true);
+        samples.push(begin.elapsed().as_secs_f64() * 1e3);
+        let gains: usize = comparison.effects.values().map(|principals| principals.len()).sum();
+        ensure!(comparison.is_complete && gains == expected, "{gains} gains were found, not {expected}");
+    }
+    Ok(median(&samples))
 }
 
 /// The organisation of the other measurements, built by commands. Also returns the IDs of its users and groups.

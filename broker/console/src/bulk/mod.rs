@@ -133,7 +133,7 @@ impl Request {
         let BulkAction::Users(action) = self.action else { return Ok(None) };
         let users = self.rows.iter().map(|row| row.key.clone()).collect();
         let change = UsersChange { users, action, group: self.group.clone() };
-        visitor.ask.change("POST", "/api/v1/users/preview", &change).await.map(Some)
+        crate::preview::in_time(visitor.ask.change("POST", "/api/v1/users/preview", &change)).await.map(Some)
     }
 
     fn page(self, visitor: &Visitor, title: String, stage: Stage, failures: Vec<(String, String)>) -> Response {

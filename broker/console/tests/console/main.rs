@@ -6,6 +6,7 @@ mod input;
 mod leads;
 mod lists;
 mod names;
+mod previews;
 mod results;
 mod reviews;
 

@@ -13,11 +13,11 @@ fn cookie() -> String {
     format!("__Host-selvedge-console={OWNER}")
 }
 
-async fn post(server: &Server, path: &str, form: &str) -> Got {
+pub(super) async fn post(server: &Server, path: &str, form: &str) -> Got {
     send(server, "POST", &format!("/console/{path}"), &cookie(), form, "same-origin").await
 }
 
-async fn api(server: &Server, path: &str, body: Value) -> Value {
+pub(super) async fn api(server: &Server, path: &str, body: Value) -> Value {
     let got = server.call("POST", &format!("/api/v1/{path}"), OWNER, body).await;
     assert!(got.status.is_success(), "{}", got.text);
     got.json()
@@ -34,7 +34,7 @@ async fn names(server: &Server, kind: &str) -> Vec<String> {
 }
 
 /// The form of a review's button Apply.
-fn confirmation(review: &str) -> String {
+pub(super) fn confirmation(review: &str) -> String {
     let (_, form) = review.split_once(r#"action="/console/policies/apply""#).expect(review);
     let has = |name: &&str| form.contains(&format!("name=\"{name}\" value="));
     let names = ["once", "text", "deletes", "revision", "form", "planned_at", "next"].into_iter().filter(has);

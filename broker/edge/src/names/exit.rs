@@ -115,14 +115,24 @@ async fn ask_exit(edge: &Edge, state: &State, group: Id, query: Query) -> Option
     answer
 }
 
+impl Edge {
+    /// The block list on a connector of these groups that has a host, one of its aliases or one of its addresses.
+    pub async fn block_list_with(&self, host: &Host, groups: &[Id]) -> Option<String> {
+        let query = Query { name: host.to_string(), checks_block_lists: true, ..Query::default() };
+        let list = clipped(&printable::line(&ask_groups(self, groups, query).await?.blocked_by));
+        (!list.is_empty()).then_some(list)
+    }
+}
+
 /// Explains a host that is behind the caller's exit, or on a block list. `None` leaves it to the usual explanation.
 pub(super) async fn why(edge: &Edge, end: &End, ask: &Why) -> Option<String> {
     let (caller, host) = (end.caller.clone()?, Host::parse(&ask.host).ok()?);
     let state = valid_state(edge, &caller)?;
     let blocked = async |groups: &[Id]| {
-        let query = Query { name: host.to_string(), checks_block_lists: true, ..Query::default() };
-        let list = clipped(&printable::line(&ask_groups(edge, groups, query).await?.blocked_by));
-        (!list.is_empty()).then(|| format!("a policy allows it, but it is on the block list `{list}`"))
+        Some(format!(
+            "a policy allows it, but it is on the block list `{}`",
+            edge.block_list_with(&host, groups).await?
+        ))
     };
     if ask.exit.is_empty() {
         let allowed = reach(edge, &state, &caller, &host).allowed.into_iter().map(|(_, segment)| segment);

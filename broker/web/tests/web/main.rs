@@ -20,6 +20,7 @@ mod overload;
 mod phone_access;
 mod phone_pages;
 mod provider_logout;
+mod random_verdicts;
 mod read;
 mod readmission;
 mod renew;

@@ -7,23 +7,23 @@ use selvedge_domain::rows::Directory;
 use selvedge_domain::{Asker, Body, testing};
 use serde_json::{Value, json};
 
-const EXPLAIN: &str = "explain?user=ann&host=crm.internal&port=8080";
+pub(super) const EXPLAIN: &str = "explain?user=ann&host=crm.internal&port=8080";
 
-async fn get(server: &Server, path: &str) -> Value {
+pub(super) async fn get(server: &Server, path: &str) -> Value {
     server.call("GET", &format!("/api/v1/{path}"), OWNER, None).await.expect(200)
 }
 
-async fn post(server: &Server, path: &str, body: Value) -> Value {
+pub(super) async fn post(server: &Server, path: &str, body: Value) -> Value {
     server.call("POST", &format!("/api/v1/{path}"), OWNER, body).await.expect(200)
 }
 
-async fn apply(server: &Server, file: &str) -> Value {
+pub(super) async fn apply(server: &Server, file: &str) -> Value {
     let objects = Vec::from_iter(testing::objects(file).into_iter().map(|put| put.object));
     post(server, "apply", json!({ "objects": objects })).await
 }
 
 /// `ann` may use `crm`, as these further fields of the rule say.
-async fn company(more: &str) -> Server {
+pub(super) async fn company(more: &str) -> Server {
     let server = Server::new().await;
     let scim = server.directory("corp").await;
     server.call("POST", "/scim/v2/Users", &scim, json!({ "userName": "ann", "externalId": "ann" })).await.expect(201);
@@ -47,7 +47,7 @@ async fn sign_in(server: &Server, on: LogInOn, method: &str) {
     cluster.propose(Asker::BROKER, Body::LogIn(login), None).await.unwrap();
 }
 
-fn laptop(key: u8) -> LogInOn {
+pub(super) fn laptop(key: u8) -> LogInOn {
     LogInOn::NewDevice(NewDevice { key_sha256: vec![key; 32], name: format!("laptop{key}"), by_code: false })
 }
 
@@ -143,4 +143,37 @@ async fn enabling_a_user_whom_the_directory_has_disabled_is_refused() {
     server.call("POST", "/scim/v2/Users", &scim, json!({ "userName": "ann", "active": false })).await.expect(201);
     let refused = server.call("POST", "/api/v1/enable", OWNER, json!({ "subject": "user/ann" })).await.expect(409);
     assert!(refused["detail"].as_str().unwrap().contains("disabled by their directory"), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn access_of_a_workload_that_has_not_joined_depends_on_its_claims() {
+    let server = company("").await;
+    let file =
+        "{kind: JoinRule, name: ci, issuer: 'https://ci.test', audience: selvedge, workload: bot, claims: {sub: ci}}
+---
+{kind: Policy, name: bot, allow: {workloads: [bot], segments: [crm], when: {attributes: {branch: [main]}}}}";
+    apply(&server, file).await;
+    let explain = "explain?workload=bot&host=crm.internal&port=8080";
+    assert_eq!(get(&server, explain).await["depends_on"], json!(["claims"]));
+    let fixed = get(&server, &format!("{explain}&claims=branch%3Ddev")).await;
+    assert_eq!(json!([fixed["depends_on"], fixed["explanation"]["allowed"]]), json!([[], false]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn access_from_certain_devices_depends_on_the_device_until_the_user_signs_in() {
+    let server = company("").await;
+    let cedar = "permit(principal, action, resource) when { context.observed has device };";
+    apply(&server, &format!("{{kind: Policy, name: ann, cedar: '{cedar}'}}")).await;
+    assert_eq!(get(&server, EXPLAIN).await["depends_on"], json!(["device"]));
+    sign_in(&server, laptop(1), "pwd").await;
+    assert_eq!(depends_on(&server).await, json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn giving_a_directory_an_identity_provider_is_a_gain() {
+    let server = Server::new().await;
+    server.directory("corp").await;
+    let applied = apply(&server, "{kind: Directory, name: corp, issuer: 'https://id.test', client_id: c}").await;
+    let change = &applied["access"]["changes"][0];
+    assert_eq!(json!([change["direction"], change["kind"], change["name"]]), json!(["gain", "directory", "corp"]));
 }

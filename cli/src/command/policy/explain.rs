@@ -158,7 +158,8 @@ async fn explain_at(args: Explain, global: &Global) -> anyhow::Result<ExitCode> 
             output::line(format_args!("time        {}", output::clean(at)))?;
         }
     }
-    Ok(if explained.explanation.allowed { ExitCode::SUCCESS } else { ExitCode::from(NO) })
+    let is_possible = explained.explanation.allowed || !explained.depends_on.is_empty();
+    Ok(if is_possible { ExitCode::SUCCESS } else { ExitCode::from(NO) })
 }
 
 fn say_talk(answer: &Verbatim<TalkExplained>) -> anyhow::Result<ExitCode> {

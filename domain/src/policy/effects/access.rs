@@ -18,7 +18,7 @@ use crate::policy::expression::Expression as _;
 use crate::policy::loaded::{Loaded, Scope};
 use crate::policy::reads::{Tags, reads_name};
 use crate::policy::subject::Subject;
-use crate::policy::{Context, Fact, Principal, Reason, Request, SAME_SERVER, Verdict, profiles};
+use crate::policy::{Context, Fact, Principal, Reason, Request, SAME_SERVER, Verdict, profiles_in};
 use crate::rows::{Posture, Reference, Segment, User, WebApplication};
 use crate::segment::Matched;
 use crate::state::IndexKey;
@@ -254,7 +254,9 @@ fn conditions(
         }
     }
     let profile = |name: String| state.find::<Posture>(IndexKey::name(&name)).map(|row| row.profile.encode_to_vec());
-    found.extend(profiles(&policy.row).into_iter().map(profile).map(Condition::Posture));
+    let mut profiles = BTreeSet::new();
+    tree.clauses.iter().for_each(|clause| profiles_in(&clause.body, &mut profiles));
+    found.extend(profiles.into_iter().map(profile).map(Condition::Posture));
     // A network or an alias covers a name only if that resolves there.
     let names = |segment: &Matched| policy.row.references.iter().filter_map(|it| it.id).any(|id| has(segment, &id));
     if !verdict.matched.iter().any(names) {

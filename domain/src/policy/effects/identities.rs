@@ -30,8 +30,14 @@ pub(super) fn compare(sides: [&IndexedState<'_>; 2]) -> Vec<Effect> {
         }
     }
     for (at, directory) in changed::<Directory>(sides) {
-        let counterpart = other(at).by_id::<Directory>(directory.id()).and_then(|row| row.login);
-        if directory.login.zip(counterpart).is_some_and(|(own, other)| own.trusts_otherwise(&other)) {
+        let Some(provider) = &directory.login else { continue };
+        let admits_others = match other(at).by_id::<Directory>(directory.id()) {
+            Some(counterpart) => counterpart.login.is_none_or(|other| {
+                provider.trusts_otherwise(&other) || (provider.create_users && !other.create_users)
+            }),
+            None => provider.create_users,
+        };
+        if admits_others {
             found.push((at, Target::Directory(directory.name)));
         }
     }

@@ -223,6 +223,8 @@ fn block_lists_are_followed_and_named_and_allowed_destinations_can_be_hidden() {
         world.client_says(&format!("why {host}"), &format!("on the block list {list}"));
         let explained = world.deployment.says(&format!("explain --id {}", denied["denial"].as_str().expect("an ID")));
         assert!(explained.contains(list), "{explained}");
+        let explained = world.deployment.says(&format!("explain --user ann@test.example --exit out {host}:80"));
+        assert!(explained.contains(&format!("on the block list {list}")), "{explained}");
     }
 
     std::fs::write(&ads, "||tracker.example^\n").expect("a file");

@@ -67,9 +67,13 @@ fn ssh(test: &str, server: &str) {
     for _ in 0..6 {
         fails("ssh root@db1.internal true", "your accounts: deploy");
     }
-    world
+    let denied = world
         .deployment
         .record("session.denied", |it| it["reason"] == "account_denied" && it["detail"] == "account `root`");
+    for when in ["", " --then"] {
+        let why = world.deployment.says(&format!("explain --id {}{when}", denied["denial"].as_str().expect("an ID")));
+        assert!(why.lines().any(|line| line.starts_with("denied: no policy allows")), "{why}");
+    }
     let with_certificate =
         format!("ssh -F none -o BatchMode=yes -o StrictHostKeyChecking=no -i {CREDENTIALS}/ssh/deploy@db1.internal_22");
     works(&format!("{with_certificate} deploy@db1.internal id -un"), "deploy");

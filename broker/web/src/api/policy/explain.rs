@@ -141,14 +141,10 @@ pub(crate) async fn explain(
     if let Some(then) = then {
         circumstances = arriving_like(then, circumstances);
     }
-    if let Some(name) = &asked.exit {
-        circumstances.exit = Some(exit_named(&state, name)?);
-    }
     if let Some(lines) = &asked.claims {
         circumstances.claims = claims_of(lines, principal)?;
     }
     let connected = circumstances.source.is_some();
-    circumstances.account = account(&context, &state, &endpoint, &asked)?;
     let depends_on = {
         let (context, state, endpoint, known) =
             (context.clone(), state.clone(), endpoint.clone(), circumstances.clone());
@@ -290,6 +286,14 @@ async fn path_steps(
         routing.wait_to_hear(&nodes).await;
     }
     let PathSteps { path: route, mut server } = PathSteps::of(state, context.routing.as_deref(), &segment, endpoint);
+    if let Some(edge) = &context.edge
+        && segment.internet
+        && !route.has_failed()
+        && let Some(list) = edge.block_list_with(&endpoint.host, &segment.connector_groups).await
+    {
+        server = AccessStep::failed(StepKind::Server, format!("the host is on the block list `{list}`"))
+            .with_next("if the entry is wrong, remove it from that file on the connectors");
+    }
     if route.has_failed() || server.has_failed() || server.has_passed() {
         return Ok(vec![route, server]);
     }
@@ -379,8 +383,7 @@ pub(crate) async fn path(
     }))
 }
 
-/// The circumstances on the device or in the browser that is asked about, or else on one of the user's devices, if possible
-/// one that is allowed.
+/// The most favourable of [`ways_in`], with the account and exit that are asked about.
 fn at_best(
     context: &Context,
     state: &Applied,
@@ -388,23 +391,12 @@ fn at_best(
     endpoint: &Endpoint,
     asked: &Asked,
 ) -> Result<Circumstances, Problem> {
-    if asked.device.is_some() {
-        return circumstances(context, state, principal, asked.device.as_deref());
-    }
-    if asked.token || matches!(principal, Principal::Anonymous(_)) {
-        return Ok(of_program(context, state, principal, endpoint));
-    }
-    let logins = Vec::from_iter(valid_logins(state, principal.id()));
-    let is_only_there =
-        logins.iter().any(|login| login.browser.is_some()) && logins.iter().all(|login| login.device.is_none());
-    if asked.browser || (is_only_there && published(state).contains(endpoint)) {
-        return in_browser(context, state, principal)
-            .ok_or_else(|| Problem::invalid("`browser` applies only to users"));
-    }
-    let mut each = on_each_device(context, state, principal)?;
-    // A user who has only a phone is asking about that phone.
-    if each.iter().any(|one| one.device.is_some()) {
-        each.retain(|one| one.device.is_some());
+    let exit = asked.exit.as_ref().map(|name| exit_named(state, name)).transpose()?;
+    let account = account(context, state, endpoint, asked)?;
+    let mut each = ways_in(context, state, principal, endpoint, asked)?;
+    for one in &mut each {
+        one.exit = exit.or(one.exit);
+        one.account.clone_from(&account);
     }
     let rank = |(place, one): &(usize, &Circumstances)| {
         let outlook = outlook(context, state, principal, endpoint, one);
@@ -412,8 +404,38 @@ fn at_best(
         let recency = outlook.allowed_in.as_ref().map(|_| (one.source.is_some(), login_ms));
         (outlook.is_allowed(), recency, std::cmp::Reverse(*place))
     };
-    let place = each.iter().enumerate().max_by_key(rank).map_or(0, |(place, _)| place);
+    let place =
+        if each.len() == 1 { 0 } else { each.iter().enumerate().max_by_key(rank).map_or(0, |(place, _)| place) };
     Ok(each.swap_remove(place))
+}
+
+/// The circumstances on the device or in the browser that is asked about, or else on each of the user's devices.
+fn ways_in(
+    context: &Context,
+    state: &Applied,
+    principal: Principal,
+    endpoint: &Endpoint,
+    asked: &Asked,
+) -> Result<Vec<Circumstances>, Problem> {
+    if asked.device.is_some() {
+        return Ok(vec![circumstances(context, state, principal, asked.device.as_deref())?]);
+    }
+    if asked.token || matches!(principal, Principal::Anonymous(_)) {
+        return Ok(vec![of_program(context, state, principal, endpoint)]);
+    }
+    let logins = Vec::from_iter(valid_logins(state, principal.id()));
+    let is_only_there =
+        logins.iter().any(|login| login.browser.is_some()) && logins.iter().all(|login| login.device.is_none());
+    if asked.browser || (is_only_there && published(state).contains(endpoint)) {
+        let browser = in_browser(context, state, principal);
+        return Ok(vec![browser.ok_or_else(|| Problem::invalid("`browser` applies only to users"))?]);
+    }
+    let mut each = on_each_device(context, state, principal)?;
+    // A user who has only a phone is asking about that phone.
+    if each.iter().any(|one| one.device.is_some()) {
+        each.retain(|one| one.device.is_some());
+    }
+    Ok(each)
 }
 
 fn candidate(candidate: Candidate) -> CandidateView {
@@ -446,6 +468,8 @@ struct Attempt {
     port: u16,
     transport: String,
     revision: u64,
+    /// The account that was refused, if any.
+    account: Option<String>,
 }
 
 impl Attempt {
@@ -453,19 +477,21 @@ impl Attempt {
         let open = match line.typed() {
             Some(record::Record::SessionOpen(open)) => *open,
             Some(record::Record::SessionDenied(denied)) => {
-                let record::Denied { party, host, port, transport, revision, .. } = *denied;
-                return Ok(Self { party, host, port, transport, revision });
+                let record::Denied { party, host, port, transport, revision, detail, .. } = *denied;
+                let account = detail.strip_prefix("account `").and_then(|rest| rest.strip_suffix('`'));
+                let account = account.filter(|name| Account::is_valid_name(name)).map(str::to_owned);
+                return Ok(Self { party, host, port, transport, revision, account });
             }
             _ => return Err(Problem::invalid("this build cannot read the record of that decision")),
         };
         let record::About { party, host, port, transport, .. } = open.about;
-        Ok(Self { party, host, port, transport, revision: open.revision })
+        Ok(Self { party, host, port, transport, revision: open.revision, account: None })
     }
 }
 
 /// The principal and endpoint of a recorded decision.
 fn asked_in(line: &AuditLine) -> Result<Asked, Problem> {
-    let Attempt { party, host, port, transport, .. } = Attempt::of(line)?;
+    let Attempt { party, host, port, transport, account, .. } = Attempt::of(line)?;
     let (mut user, mut workload, mut anonymous) = (None, None, None);
     match party.principal.split_once('/') {
         Some(("user", id)) => user = Some(id.to_owned()),
@@ -483,6 +509,7 @@ fn asked_in(line: &AuditLine) -> Result<Asked, Problem> {
         host: Some(host),
         port: Some(port),
         transport: Some(transport),
+        account,
         ..Asked::default()
     })
 }
@@ -502,8 +529,11 @@ async fn inputs_in(context: &Arc<Context>, record: &Record) -> Result<(Decision,
 
 /// Repeats a recorded decision with the policies and circumstances of that time.
 async fn repeated(context: &Arc<Context>, state: Arc<Applied>, record: &Record) -> Result<Explanation, Problem> {
-    let revision = Attempt::of(&audit::line(record, false))?.revision;
-    let (decision, inputs) = inputs_in(context, record).await?;
+    let Attempt { revision, account, .. } = Attempt::of(&audit::line(record, false))?;
+    let (decision, mut inputs) = inputs_in(context, record).await?;
+    if let Some(name) = account {
+        inputs = inputs.with_account(Account { name, forwarding: false });
+    }
     let task = tokio::task::spawn_blocking(move || {
         let then = revisions::at(&state, revision)?;
         let (segments, policies) = (SegmentIndex::build(&then), PolicyIndex::build(&then));

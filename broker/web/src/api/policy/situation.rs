@@ -23,11 +23,14 @@ pub(crate) fn outlook(
     let has_client = ["client", "workload"].contains(&known.client_type.as_str());
     let mut open = BTreeSet::new();
     if known.source.is_none() {
-        open.extend([Circumstance::Address, Circumstance::Country]);
+        open.extend([Circumstance::Address, Circumstance::Country, Circumstance::Broker]);
         open.extend(has_client.then_some(Circumstance::Platform));
     }
     if has_client && !known.unknown.contains(&Fact::Program) {
         open.insert(Circumstance::Program);
+    }
+    if matches!(principal, Principal::Workload(_)) && known.source.is_none() && known.claims.is_empty() {
+        open.insert(Circumstance::Claims);
     }
     if known.client_type == "client" && known.device.is_none() {
         open.insert(Circumstance::Device);
@@ -57,7 +60,7 @@ pub(crate) fn outlook_with(
         None => login.browser.is_some() && known.client_type == "browser",
     };
     let Some(login) = valid_logins(state, principal.id()).filter(is_there).max_by_key(|login| login.login_ms) else {
-        open.insert(Circumstance::SignIn);
+        open.extend([Circumstance::SignIn, Circumstance::Claims]);
         return of(known.clone(), &open);
     };
     let mut outlook = of(known.clone(), &open);
@@ -166,6 +169,9 @@ pub(crate) fn is_phone(state: &Applied, device: Id) -> bool {
 /// `circumstances` for a caller who comes from where `seen` came, with the same program, to the same address.
 pub(crate) fn arriving_like(seen: Circumstances, mut circumstances: Circumstances) -> Circumstances {
     let Circumstances { source, country, claimed, resolved, forwarded, exit, unknown, client_type, claims, .. } = seen;
+    if !seen.broker_region.is_empty() {
+        circumstances.broker_region = seen.broker_region;
+    }
     if client_type == "workload" {
         circumstances.claims = claims;
     }
