@@ -30,7 +30,6 @@ const KEPT_FOR: Duration = Duration::from_secs(10);
 const KEPT_BYTES_MAX: usize = 64 << 20;
 /// What keeping a response costs apart from its body.
 const ENTRY_BYTES: usize = 4 << 10;
-/// How a form's body begins.
 const KEY_FIELD: &[u8] = b"once=";
 
 tokio::task_local! {
@@ -75,7 +74,7 @@ impl Submissions {
     }
 }
 
-/// The first field of every form that changes something.
+/// A field of every form that changes something.
 pub(crate) fn field() -> String {
     PAGE_KEY
         .try_with(|PageKey(key)| format!(r#"<input type="hidden" name="once" value="{key:x}">"#))
@@ -94,10 +93,12 @@ pub(crate) async fn layer(State(submissions): State<Arc<Submissions>>, request: 
     let Ok(body) = to_bytes(body, ADMIN_BODY_BYTES_MAX).await else {
         return stopped(StatusCode::PAYLOAD_TOO_LARGE, "Invalid form", crate::input::TOO_LARGE);
     };
-    if !body.starts_with(KEY_FIELD) || !crate::visitor::is_own(&parts.headers) {
+    let has_key = body.split(|byte| *byte == b'&').any(|field| field.starts_with(KEY_FIELD));
+    if !has_key || !crate::visitor::is_own(&parts.headers) {
         return PAGE_KEY.scope(key, next.run(Request::from_parts(parts, Body::from(body)))).await;
     }
-    let id = selvedge_domain::sha256(&[credential.as_bytes(), b" ", parts.uri.to_string().as_bytes(), b" ", &body]);
+    let address = parts.uri.path_and_query().map_or("", |address| address.as_str());
+    let id = selvedge_domain::sha256(&[credential.as_bytes(), b" ", address.as_bytes(), b" ", &body]);
     let start = || {
         let run = async move {
             let (parts, body) = next.run(Request::from_parts(parts, Body::from(body))).await.into_parts();

@@ -11,7 +11,7 @@ use super::fact::attribute_path;
 use super::loaded::{Loaded, id_text, namesakes};
 use super::names::name_now;
 use super::parts::{Part, PartOf, parts};
-use super::reads::{Tags, profiles_in};
+use super::reads::{Tags, is_about_accounts, profiles_in};
 use super::subject::Subject;
 use super::tree::Tree;
 use super::{
@@ -352,7 +352,13 @@ fn unmet_parts(state: &State, asked: &Asked<'_>, loaded: &Loaded, entities: &Ent
         let text = named.text();
         let is_about_circumstances =
             part.condition().is_some_and(|condition| super::entitlement::can_vary(condition, true));
-        let words = is_about_circumstances.then(|| in_words(asked, loaded, part.of, entities)).flatten();
+        let words = match loaded.row.allow.as_ref().or(loaded.row.deny.as_ref()) {
+            Some(rule) if is_about_accounts(&part.alone) && !rule.accounts.is_empty() => {
+                Some(format!("the account is {}", rule.accounts.join(" or ")))
+            }
+            _ if is_about_circumstances => in_words(asked, loaded, part.of, entities),
+            _ => None,
+        };
         unmet.push((named, Unmet { part: part.of.to_string(), text, words, error }));
     }
     Some(unmet)

@@ -93,6 +93,11 @@ impl PolicyIndex {
         index
     }
 
+    /// The same without its denies.
+    pub fn only_permits(&self) -> Self {
+        self.with_loaded(self.all().filter(|loaded| !loaded.forbids()).cloned())
+    }
+
     pub(super) fn by_id(&self, policy: Id) -> Option<&Arc<Loaded>> {
         self.by_id.get(&policy)
     }

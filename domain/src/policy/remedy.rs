@@ -8,7 +8,7 @@ use super::entity::EntityKind;
 use super::explain::Traced;
 use super::expression::Expression as _;
 use super::parts::{Part, PartOf};
-use super::reads::profiles_in;
+use super::reads::{is_about_accounts, profiles_in};
 use super::subject::Subject;
 use super::{Explanation, PolicyOutcome, PolicyTrace, Reason, Unmet};
 use crate::segment::Fate;
@@ -104,16 +104,18 @@ fn permit_change(explanation: &Explanation, subject: &Subject, traced: &[Traced]
         Some(format!("enforce policy `{}`, which is simulated", simulated.trace.policy.name))
     };
     let meet = || {
-        // Another user or application is no remedy.
+        // Another user, application or account is no remedy.
         let is_remedy = |unmet: &Unmet| !unmet.text.contains("resource ") && !unmet.text.starts_with("principal ");
-        one_short().find(|(.., unmet)| is_remedy(unmet)).map(|(policy, part, unmet)| match (part.of, &unmet.words) {
-            (PartOf::Unless, Some(words)) => format!("policy `{}` would allow it unless {words}", policy.name),
-            (_, Some(words)) => format!("policy `{}` would allow it if {words}", policy.name),
-            (PartOf::Unless, None) => {
-                format!("policy `{}` would allow it if this condition were false: {}", policy.name, unmet.text)
-            }
-            _ => format!("policy `{}` would allow it if this condition were true: {}", policy.name, unmet.text),
-        })
+        one_short().find(|(_, part, unmet)| is_remedy(unmet) && !is_about_accounts(&part.alone)).map(
+            |(policy, part, unmet)| match (part.of, &unmet.words) {
+                (PartOf::Unless, Some(words)) => format!("policy `{}` would allow it unless {words}", policy.name),
+                (_, Some(words)) => format!("policy `{}` would allow it if {words}", policy.name),
+                (PartOf::Unless, None) => {
+                    format!("policy `{}` would allow it if this condition were false: {}", policy.name, unmet.text)
+                }
+                _ => format!("policy `{}` would allow it if this condition were true: {}", policy.name, unmet.text),
+            },
+        )
     };
     let meet_posture = || {
         one_short().filter(|(_, part, _)| part.of == PartOf::When).find_map(|(_, part, _)| {

@@ -34,7 +34,7 @@ fn a_running_client_gets_access_once_its_device_is_approved_in_a_browser() {
             wait("the client", || TcpStream::connect(listener).is_ok());
             wait("the reason for the refusal", || {
                 assert!(exchange(listener).is_err());
-                let log = std::fs::read_to_string(shop.deployment.log("client")).expect("a log");
+                let log = std::fs::read_to_string(shop.deployment.path("client.log")).expect("a log");
                 log.contains("waiting for an administrator's approval")
             });
             let why = shop.deployment.says("explain --user ann@test.example --device laptop shop");

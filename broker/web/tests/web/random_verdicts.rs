@@ -18,7 +18,9 @@ use serde_json::{Value, json};
 
 use super::verdicts::{EXPLAIN, apply, company, get, laptop, post};
 
-const CONDITIONS: [&str; 8] = [
+const CONDITIONS: [&str; 10] = [
+    "attributes: {teams: [green]}",
+    "attributes: {teams: [blue]}",
     "network: [10.0.0.0/8]",
     "network: [10.1.0.0/16]",
     "country: [DE]",
@@ -29,14 +31,23 @@ const CONDITIONS: [&str; 8] = [
     "attributes: {teams: [red, blue]}",
 ];
 const METHODS: [&str; 2] = ["pwd", "mfa"];
-const TEAMS: [&[&str]; 4] = [&["green"], &["red"], &["blue"], &["red", "blue"]];
+const TEAMS: [&[&str]; 8] = [
+    &["other"],
+    &["red"],
+    &["green"],
+    &["blue"],
+    &["red", "green"],
+    &["red", "blue"],
+    &["green", "blue"],
+    &["red", "green", "blue"],
+];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_explanation_is_true_in_every_circumstance_now_and_in_the_past() {
     let mut kinds = BTreeSet::new();
-    for seed in 0..if std::env::var_os("SELVEDGE_LONG").is_some() { 100 } else { 4 } {
+    for seed in 0..if std::env::var_os("SELVEDGE_LONG").is_some() { 100 } else { 3 } {
         let mut random = StdRng::seed_from_u64(seed);
-        let server = company("").await;
+        let server = company(&format!("when: {{{}}}", CONDITIONS[seed as usize % CONDITIONS.len()])).await;
         apply(
             &server,
             "{kind: Directory, name: corp, issuer: 'https://id.test', client_id: c, claims: {teams: teams}}",
@@ -47,7 +58,7 @@ async fn an_explanation_is_true_in_every_circumstance_now_and_in_the_past() {
             change(&server, step, &mut random).await;
             let cluster = &server.context.cluster;
             let moment = (cluster.state(), cluster.now_ms());
-            kinds.insert(check(&get(&server, EXPLAIN).await, &moment, seed));
+            kinds.insert(check(&get(&server, &format!("{EXPLAIN}&policy_only=true")).await, &moment, seed));
             // The next change must have a later time.
             while cluster.now_ms() <= moment.1 {
                 tokio::time::sleep(Duration::from_millis(1)).await;
@@ -63,7 +74,7 @@ async fn an_explanation_is_true_in_every_circumstance_now_and_in_the_past() {
 
 /// Replaces one of three rules, or signs the user out, and perhaps in again on a new device.
 async fn change(server: &Server, step: u8, random: &mut StdRng) {
-    if random.random_bool(0.7) {
+    if random.random_bool(0.6) {
         let (name, effect) = [("ann", "allow"), ("also", "allow"), ("not", "deny")].choose(random).unwrap();
         let (clause, condition) = (["when", "unless"].choose(random).unwrap(), CONDITIONS.choose(random).unwrap());
         let rule = format!("{{users: [ann], segments: [crm], {clause}: {{{condition}}}}}");

@@ -170,10 +170,47 @@ async fn access_from_certain_devices_depends_on_the_device_until_the_user_signs_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn giving_a_directory_an_identity_provider_is_a_gain() {
+async fn a_new_identity_provider_or_a_new_meaning_of_its_claims_is_a_gain() {
     let server = Server::new().await;
     server.directory("corp").await;
-    let applied = apply(&server, "{kind: Directory, name: corp, issuer: 'https://id.test', client_id: c}").await;
-    let change = &applied["access"]["changes"][0];
-    assert_eq!(json!([change["direction"], change["kind"], change["name"]]), json!(["gain", "directory", "corp"]));
+    let mut provider = json!({ "kind": "Directory", "name": "corp", "issuer": "https://id.test" });
+    for (field, value, is_gain) in [
+        ("client_id", json!("c"), true),
+        ("claims", json!({ "team": "nickname" }), true),
+        ("codes", json!("sign_in"), true),
+        ("login_life_s", json!(3_600), false),
+    ] {
+        provider[field] = value;
+        let preview = post(&server, "apply", json!({ "objects": [provider], "dry_run": true })).await;
+        let change = &preview["access"]["changes"][0];
+        assert_eq!(change["direction"] == "gain" && change["kind"] == "directory", is_gain, "{field}: {preview}");
+        post(&server, "apply", json!({ "objects": [provider] })).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lists_and_explanations_agree_about_an_account_with_a_condition() {
+    let server = company("").await;
+    let file = "{kind: Segment, name: db, hosts: [db.internal], tcp: ['22'], connector_groups: [dc], credential: ssh}
+---
+{kind: Policy, name: deploy, allow: {users: [ann], segments: [db], accounts: [deploy]}}
+---
+{kind: Policy, name: root, allow: {users: [ann], segments: [db], accounts: [root], when: {network: [10.0.0.0/8]}}}";
+    apply(&server, file).await;
+    let who =
+        async |account: &str| get(&server, &format!("reach/who?host=db.internal&port=22&account={account}")).await;
+    assert_eq!(who("").await["principals"][0]["accounts"], json!(["deploy", "root (conditional)"]));
+    assert_eq!(who("root").await["principals"][0]["depends_on"], json!(["address"]));
+    assert_eq!(who("nobody").await["count"], 0);
+    let explained = get(&server, "explain?user=ann&host=db.internal&port=22&account=nobody&policy_only=true").await;
+    assert!(explained["steps"].to_string().contains("it applies only if the account is deploy"), "{explained}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deny_that_covers_the_allowed_network_is_named_as_the_cause() {
+    let server = company("when: {network: [10.1.0.0/16]}").await;
+    apply(&server, "{kind: Policy, name: stop, deny: {users: [ann], when: {network: [10.0.0.0/8]}}}").await;
+    let explained = get(&server, EXPLAIN).await;
+    assert_eq!(explained["depends_on"], json!([]));
+    assert_eq!(explained["explanation"]["change"], "narrow or remove policy `stop`");
 }

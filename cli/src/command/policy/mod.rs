@@ -127,11 +127,13 @@ pub(crate) async fn run(command: Policy, global: &Global) -> anyhow::Result<Exit
         Policy::Schema { .. } => output::print(SCHEMA)?,
         Policy::WhoCan { target, transport, exit, as_of } => {
             let client = super::client(global)?.looking_at(&as_of);
-            let (host, port) = app::target::endpoint(&client, &target, None, &transport)
-                .await
-                .map_err(|error| as_of.explain(error))?;
+            let account = selvedge_domain::words::account_in(&target);
+            let place = account.and_then(|account| target.strip_prefix(account)?.strip_prefix('@')).unwrap_or(&target);
+            let (host, port) =
+                app::target::endpoint(&client, place, None, &transport).await.map_err(|error| as_of.explain(error))?;
             let mut query = vec![("host", host), ("port", port.to_string()), ("transport", transport)];
             query.extend(exit.map(|group| ("exit", group)));
+            query.extend(account.map(|account| ("account", account.to_owned())));
             let answer: Verbatim<WhoCan> = client.read("/api/v1/reach/who", &query).await?;
             let columns = OptionalColumns::of(answer.principals.iter().map(|row| (&row.accounts, &row.depends_on)));
             output::list(&answer, &columns.after(&["name", "directory", "id"]), |row| {

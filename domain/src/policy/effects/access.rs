@@ -253,7 +253,11 @@ fn conditions(
             });
         }
     }
-    let profile = |name: String| state.find::<Posture>(IndexKey::name(&name)).map(|row| row.profile.encode_to_vec());
+    let profile = |name: String| {
+        state
+            .find::<Posture>(IndexKey::name(&name))
+            .map(|row| crate::spec::Posture { help: String::new(), ..row.profile }.encode_to_vec())
+    };
     let mut profiles = BTreeSet::new();
     tree.clauses.iter().for_each(|clause| profiles_in(&clause.body, &mut profiles));
     found.extend(profiles.into_iter().map(profile).map(Condition::Posture));

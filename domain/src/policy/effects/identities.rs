@@ -32,9 +32,7 @@ pub(super) fn compare(sides: [&IndexedState<'_>; 2]) -> Vec<Effect> {
     for (at, directory) in changed::<Directory>(sides) {
         let Some(provider) = &directory.login else { continue };
         let admits_others = match other(at).by_id::<Directory>(directory.id()) {
-            Some(counterpart) => counterpart.login.is_none_or(|other| {
-                provider.trusts_otherwise(&other) || (provider.create_users && !other.create_users)
-            }),
+            Some(counterpart) => counterpart.login.is_none_or(|other| may_admit_more(provider, &other)),
             None => provider.create_users,
         };
         if admits_others {
@@ -49,6 +47,14 @@ pub(super) fn compare(sides: [&IndexedState<'_>; 2]) -> Vec<Effect> {
         cause: Cause::default(),
     };
     found.into_iter().map(effect).collect()
+}
+
+fn may_admit_more(provider: &spec::Directory, other: &spec::Directory) -> bool {
+    let skips_provider = |directory: &spec::Directory| directory.codes() == spec::Codes::SignIn;
+    provider.trusts_otherwise(other)
+        || provider.claims != other.claims
+        || (provider.create_users && (!other.create_users || provider.domains != other.domains))
+        || (skips_provider(provider) && !skips_provider(other))
 }
 
 /// Returns true if every token that meets `narrower` meets `wider` too, and gets the same from it.

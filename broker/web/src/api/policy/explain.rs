@@ -33,7 +33,8 @@ use super::exits::exit_named;
 use super::reach::published;
 use super::revisions;
 use super::situation::{
-    arriving_like, circumstances, in_browser, of_program, on_each_device, outlook, outlook_with, valid_logins,
+    allowed_without_denies, arriving_like, circumstances, in_browser, of_program, on_each_device, outlook,
+    outlook_with, valid_logins,
 };
 use super::steps::{CallerSteps, LastConnection, PathSteps, of_verdict};
 use crate::Context;
@@ -148,13 +149,18 @@ pub(crate) async fn explain(
     let depends_on = {
         let (context, state, endpoint, known) =
             (context.clone(), state.clone(), endpoint.clone(), circumstances.clone());
-        let task = tokio::task::spawn_blocking(move || match is_recorded {
-            true => outlook_with(&context, &state, principal, &endpoint, &known, BTreeSet::new()),
-            false => outlook(&context, &state, principal, &endpoint, &known),
+        let task = tokio::task::spawn_blocking(move || {
+            if is_recorded {
+                let outlook = outlook_with(&context, &state, principal, &endpoint, &known, BTreeSet::new());
+                return (outlook.allowed_in, outlook.depends_on);
+            }
+            let outlook = outlook(&context, &state, principal, &endpoint, &known);
+            let nearest = || allowed_without_denies(&context, &state, principal, &endpoint, &known);
+            (outlook.allowed_in.or_else(nearest), outlook.depends_on)
         });
-        let outlook = task.await.map_err(|error| Problem::internal(&error))?;
-        circumstances = outlook.allowed_in.unwrap_or(circumstances);
-        outlook.depends_on
+        let (at_best, depends_on) = task.await.map_err(|error| Problem::internal(&error))?;
+        circumstances = at_best.unwrap_or(circumstances);
+        depends_on
     };
     let logged_in = match principal {
         Principal::User(id) if !asked.token => valid_logins(&state, id).next().is_some(),
@@ -187,10 +193,12 @@ pub(crate) async fn explain(
     }
     let connecting = Circumstances { account: None, ..circumstances.clone() };
     if let Some(account) = circumstances.account.as_ref().filter(|_| explanation.reason == policy::Reason::NoPermit)
-        && context.decider.decide(&state, principal, &endpoint, &connecting).allowed
+        && let Some(accounts) = super::reach::accounts_in(&context, &state, principal, &endpoint, &connecting)
     {
         explanation.message = format!("no policy allows the account `{account}`");
-        explanation.change = Some(format!("allow it with `accounts: [{account}]`"));
+        if !accounts.withheld.contains(account) {
+            explanation.change = Some(format!("allow it with `accounts: [{account}]`"));
+        }
     }
     explanation.change.take_if(|_| state.past_ms().is_some());
     let mut steps = of_verdict(&explanation);
@@ -226,7 +234,12 @@ pub(crate) async fn explain(
 }
 
 /// The account in question, if the application has accounts.
-fn account(context: &Context, state: &Applied, endpoint: &Endpoint, asked: &Asked) -> Result<Option<Account>, Problem> {
+pub(super) fn account(
+    context: &Context,
+    state: &Applied,
+    endpoint: &Endpoint,
+    asked: &Asked,
+) -> Result<Option<Account>, Problem> {
     let matched = context.decider.indexes(state).segments.matched(endpoint);
     let has_accounts = matched.iter().any(|one| policy::server_kind(state, one.segment).is_some());
     match asked.account.as_deref() {

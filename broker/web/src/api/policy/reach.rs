@@ -36,6 +36,8 @@ pub(crate) struct Application {
     port: u16,
     /// `tcp` (default) or `udp`.
     transport: Option<String>,
+    /// An account on the server. Ignored unless the application has a `credential`.
+    account: Option<String>,
     /// Name of the connector group whose exit the connection goes through.
     exit: Option<String>,
     /// As of this time: RFC 3339, or a day for its end in UTC. By default now.
@@ -51,7 +53,7 @@ pub(crate) async fn who_can(
     caller: Caller,
     Params(application): Params<Application>,
 ) -> Result<Json<WhoCan>, Problem> {
-    let Application { host, port, transport, exit, at } = application;
+    let Application { host, port, transport, account, exit, at } = application;
     let state = past::state(&context, caller.scope.as_ref(), state, at.as_deref()).await?;
     let endpoint =
         endpoint(&behind_portal(&state, Asked { host: Some(host), port: Some(port), transport, ..Asked::default() }))?;
@@ -63,10 +65,19 @@ pub(crate) async fn who_can(
         if segments.matched(&endpoint).is_empty() {
             return Err(Problem::not_found("no application matches this host and port"));
         }
-        let is_published = exit.is_none() && published(&state).contains(&endpoint);
+        let account = super::explain::account(&context, &state, &endpoint, &Asked { account, ..Asked::default() })?;
+        let is_published = exit.is_none() && account.is_none() && published(&state).contains(&endpoint);
         let mut answer = WhoCan { count: 0, principals: Vec::new() };
         for principal in policy::might_reach(&state, &segments, &indexes.policies, &endpoint) {
-            let on = |known| outlook(&context, &state, principal, &endpoint, &Circumstances { exit, ..known });
+            let on = |known| {
+                outlook(
+                    &context,
+                    &state,
+                    principal,
+                    &endpoint,
+                    &Circumstances { exit, account: account.clone(), ..known },
+                )
+            };
             let browser = if is_published { in_each_browser(&context, &state, principal) } else { Vec::new() };
             let program = as_program(&context, &state, principal, &endpoint);
             let devices = on_each_device(&context, &state, principal)?;
@@ -75,6 +86,7 @@ pub(crate) async fn who_can(
             if let Some(allowed) = allowed_in {
                 answer.count += 1;
                 if answer.principals.len() < ROWS_MAX {
+                    let allowed = Circumstances { account: None, ..allowed };
                     let each = Vec::from_iter(devices.into_iter().chain(has_client(&allowed).then_some(allowed)));
                     let accounts = accounts(&context, &state, principal, &endpoint, &each);
                     answer.principals.push(PrincipalView { accounts, depends_on, ..view(&state, principal) });
@@ -91,7 +103,7 @@ fn has_client(circumstances: &Circumstances) -> bool {
     circumstances.client_type != "browser"
 }
 
-/// The accounts that a principal has in any of these circumstances.
+/// The accounts that a principal has in any of these circumstances, and then those that depend on what these leave open.
 pub(crate) fn accounts(
     context: &Context,
     state: &Applied,
@@ -99,7 +111,31 @@ pub(crate) fn accounts(
     endpoint: &Endpoint,
     each: &[Circumstances],
 ) -> Vec<String> {
-    policy::Accounts::describe(&granted(context, state, principal, endpoint, each))
+    let granted = granted(context, state, principal, endpoint, each);
+    let mut conditional = BTreeSet::new();
+    for known in each {
+        let withheld = accounts_in(context, state, principal, endpoint, known).into_iter().flat_map(|own| own.withheld);
+        conditional.extend(withheld.filter(|account| !granted.contains(account)).filter(|account| {
+            let asking = Circumstances { account: Some(account.clone()), ..known.clone() };
+            outlook(context, state, principal, endpoint, &asking).allowed_in.is_some()
+        }));
+    }
+    let conditional = policy::Accounts::describe(&conditional).into_iter().map(|name| format!("{name} (conditional)"));
+    policy::Accounts::describe(&granted).into_iter().chain(conditional).collect()
+}
+
+/// None if the principal may not connect, or the application has no accounts.
+pub(super) fn accounts_in(
+    context: &Context,
+    state: &Applied,
+    principal: Principal,
+    endpoint: &Endpoint,
+    circumstances: &Circumstances,
+) -> Option<policy::Accounts> {
+    let indexes = context.decider.indexes(state);
+    indexes.segments.matched(endpoint).iter().find_map(|matched| policy::server_kind(state, matched.segment))?;
+    let request = policy::Request { principal, endpoint: endpoint.clone(), context: circumstances.clone() };
+    policy::Accounts::of(state, &indexes.segments, &indexes.policies, &request)
 }
 
 pub(crate) fn granted(
@@ -109,14 +145,8 @@ pub(crate) fn granted(
     endpoint: &Endpoint,
     each: &[Circumstances],
 ) -> BTreeSet<policy::Account> {
-    let indexes = context.decider.indexes(state);
-    if indexes.segments.matched(endpoint).iter().all(|it| policy::server_kind(state, it.segment).is_none()) {
-        return BTreeSet::new();
-    }
-    let request = |it: &Circumstances| policy::Request { principal, endpoint: endpoint.clone(), context: it.clone() };
-    let all =
-        each.iter().filter_map(|it| policy::Accounts::of(state, &indexes.segments, &indexes.policies, &request(it)));
-    all.flat_map(|it| it.granted).collect()
+    let all = each.iter().filter_map(|known| accounts_in(context, state, principal, endpoint, known));
+    all.flat_map(|accounts| accounts.granted).collect()
 }
 
 /// The circumstances of an anonymous caller, or of a workload that has a token for this endpoint.

@@ -20,6 +20,25 @@ pub(crate) fn outlook(
     endpoint: &Endpoint,
     known: &Circumstances,
 ) -> Outlook {
+    outlook_with(context, state, principal, endpoint, known, left_open(principal, known))
+}
+
+/// For a caller who is always denied: circumstances in which a rule would allow access, so that only a deny stands in the way.
+pub(crate) fn allowed_without_denies(
+    context: &Context,
+    state: &Applied,
+    principal: Principal,
+    endpoint: &Endpoint,
+    known: &Circumstances,
+) -> Option<Circumstances> {
+    let indexes = context.decider.indexes(state);
+    let request = Request { principal, endpoint: endpoint.clone(), context: known.clone() };
+    let permits = indexes.policies.only_permits();
+    Outlook::of(state, &indexes.segments, &permits, &request, &left_open(principal, known)).allowed_in
+}
+
+/// What `known` does not say, apart from the sign-in.
+fn left_open(principal: Principal, known: &Circumstances) -> BTreeSet<Circumstance> {
     let has_client = ["client", "workload"].contains(&known.client_type.as_str());
     let mut open = BTreeSet::new();
     if known.source.is_none() {
@@ -35,7 +54,7 @@ pub(crate) fn outlook(
     if known.client_type == "client" && known.device.is_none() {
         open.insert(Circumstance::Device);
     }
-    outlook_with(context, state, principal, endpoint, known, open)
+    open
 }
 
 /// The same if only these circumstances are open, and perhaps the sign-in.
