@@ -5,6 +5,7 @@ use std::time::Instant;
 use anyhow::ensure;
 use selvedge_benches::machine::{median, rss_bytes, take_peak_rss_bytes};
 use selvedge_domain::command::{AddUser, ChangeGroup, GroupFields, Invite, InviteUsers};
+use selvedge_domain::limits::INVITATIONS_MAX;
 use selvedge_domain::policy::PolicyIndex;
 use selvedge_domain::policy::effects::{IndexedState, compare};
 use selvedge_domain::segment::SegmentIndex;
@@ -88,7 +89,7 @@ fn gain(source: Source, user_count: u64, application_count: u64) -> anyhow::Resu
         }
         Source::Local => {
             before = replica.state.clone();
-            for some in names.chunks(BATCH) {
+            for some in names.chunks(INVITATIONS_MAX) {
                 let user = |name: &String| AddUser {
                     user_name: name.clone(),
                     groups: vec!["staff".into()],

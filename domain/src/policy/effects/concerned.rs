@@ -2,6 +2,7 @@
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use super::{Cause, Certainty, Direction, Effect, IndexedState, Target};
 use crate::Id;
@@ -35,7 +36,9 @@ pub(super) struct Concerned {
     /// Indices into `stored`, by application or application group; `None` stands for every application.
     audiences: BTreeMap<Option<Id>, BTreeSet<usize>>,
     /// Each audience once, because one may have every user, and concern every application.
-    stored: Vec<Audience>,
+    stored: Vec<Rc<Audience>>,
+    /// Where each is in `stored`.
+    positions: BTreeMap<Rc<Audience>, usize>,
     /// Principals that have changed, by state and by each scope that permits can have for them.
     changed_principals: BTreeMap<(usize, Scope), BTreeSet<Principal>>,
     /// The users whose roles may differ.
@@ -66,7 +69,7 @@ impl Concerned {
 
     /// The audiences that [`Self::endpoints`] names.
     pub fn audiences<'a>(&'a self, indices: &'a BTreeSet<usize>) -> impl Iterator<Item = &'a Audience> {
-        indices.iter().map(|at| &self.stored[*at])
+        indices.iter().map(|at| &*self.stored[*at])
     }
 
     /// One endpoint for each way in which applications overlap before and after, and those with open paths.
@@ -174,10 +177,10 @@ impl Concerned {
     }
 
     fn store(&mut self, audience: Audience) -> usize {
-        if self.stored.last() != Some(&audience) {
-            self.stored.push(audience);
-        }
-        self.stored.len() - 1
+        *self.positions.entry(Rc::new(audience)).or_insert_with_key(|audience| {
+            self.stored.push(audience.clone());
+            self.stored.len() - 1
+        })
     }
 
     fn add_applications(&mut self, sides: Sides<'_>) {
