@@ -119,7 +119,7 @@ async fn record(
         sleep(if is_brief { Duration::ZERO } else { Duration::from_secs(1) }).await;
         // Disasters and overloads choose their own moment.
         if !action.is_disaster() && action != Action::Overload {
-            run.revoke.send_replace(());
+            run.revoke_during_fault();
         }
     };
     let ended = async {

@@ -25,6 +25,8 @@ pub(crate) struct Observed {
     pub(crate) failed_transfers: Vec<String>,
     pub(crate) requests: Vec<Request>,
     pub(crate) revocations: Vec<Revocation>,
+    /// By laptop.
+    pub(crate) deactivations: BTreeMap<usize, Deactivation>,
     /// SCIM changes and reads, with the journal that the brokers had at the end.
     pub(crate) history: History,
     /// The value that each acknowledged change wrote, and the value in its answer.
@@ -208,6 +210,20 @@ pub(crate) struct Revocation {
     /// The last frame that each side received meanwhile: when it was sent, and when it arrived.
     pub(crate) at_laptop: Option<(u64, u64)>,
     pub(crate) at_application: Option<(u64, u64)>,
+}
+
+/// A directory's only attempt to deactivate a leaver, while there was no quorum.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Deactivation {
+    pub(crate) asked_ms: u64,
+    /// The HTTP status, if there was a response.
+    pub(crate) status: Option<u16>,
+    /// `None` if the leaver's ssh session stayed open.
+    pub(crate) ssh_ended_ms: Option<u64>,
+    /// Whether the cluster listed the user as suspended after the last fault; `None` in an aborted run.
+    pub(crate) is_suspended: Option<bool>,
+    /// Access may be given back after this time.
+    pub(crate) watched_until_ms: u64,
 }
 
 /// What a broker said about itself.

@@ -73,7 +73,7 @@ pub(crate) async fn inject(run: &Run, broker: usize, lasts: Duration) -> anyhow:
             }
             rate.send_modify(|rate| *rate = RATE_MAX.min(*rate + *rate / 4));
         }
-        run.revoke.send_replace(());
+        run.revoke_during_fault();
         sleep_until(end).await;
         cap.throttled()
     };

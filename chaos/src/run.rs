@@ -19,6 +19,7 @@ use crate::inject::{inject, lacks};
 use crate::judge;
 use crate::lab::{Directory, Lab, OpenSsh, user_name};
 use crate::load::applications::Applications;
+use crate::load::offboarding::Offboarding;
 use crate::load::{self, transfer, watch};
 use crate::observed::Observed;
 use crate::plan::{self, Action, Application, Deployment, Fault, Kind, Roles, Scenario};
@@ -53,6 +54,8 @@ pub(crate) struct Run {
     pub(crate) revoke: tokio::sync::watch::Sender<()>,
     /// Leavers are revoked by disabling them.
     pub(crate) disables_users: bool,
+    /// Leavers are deactivated with a single request, instead of during each fault.
+    deactivates_once: bool,
     /// Locked while a machine has a fault.
     pub(crate) faulty: Vec<tokio::sync::Mutex<()>>,
     /// For the brokers' `ops` listeners.
@@ -123,6 +126,7 @@ async fn carry_out(job: &Job, scenario: &Scenario, deployment: Deployment, dir: 
         tasks: TaskTracker::new(),
         revoke: tokio::sync::watch::Sender::new(()),
         disables_users: scenario.disable_users,
+        deactivates_once: scenario.deactivate_once_at.is_some(),
         origin: Instant::now(),
         applications: Applications::listen(&lab, &faults)?,
         lab,
@@ -138,8 +142,16 @@ async fn carry_out(job: &Job, scenario: &Scenario, deployment: Deployment, dir: 
         run.lab.cli.ok(&["app", "set", host, "--offline-for", &period]).await?;
     }
     run.warm_up().await?;
+    let offboarding = match scenario.deactivate_once_at {
+        Some(at) => Some(Offboarding::prepare(&run, at.0).await?),
+        None => None,
+    };
     let injecting = Box::pin(async {
-        run.inject_all(&faults, rng).await;
+        let all_faults = Box::pin(run.inject_all(&faults, rng));
+        match offboarding {
+            Some(offboarding) => offboarding.during(&run, all_faults).await,
+            None => all_faults.await,
+        }
         if !run.aborted.is_cancelled() {
             say("waiting for recovery");
             let recovery = run.until_working(run.now_ms()).await;
@@ -174,6 +186,13 @@ impl Run {
     /// Starts a part of the load.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.tasks.spawn(self.stop.clone().run_until_cancelled_owned(task));
+    }
+
+    /// Tells the load to revoke its leavers, unless the scenario sets a time for that.
+    pub(crate) fn revoke_during_fault(&self) {
+        if !self.deactivates_once {
+            self.revoke.send_replace(());
+        }
     }
 
     /// Makes sure that everything works without faults, also a revocation.

@@ -3,6 +3,7 @@
 mod audit;
 mod cluster;
 mod health;
+mod offboarding;
 mod offline;
 mod routing;
 mod sessions;
@@ -44,7 +45,7 @@ pub(crate) fn all(
         (
             "revocation",
             "No data is forwarded after a revocation is enforced",
-            sessions::revocations(deployment, observed),
+            [sessions::revocations(deployment, observed), offboarding::deactivations(deployment, observed)].concat(),
         ),
         ("identities", "No machine has to enrol again", identities(observed)),
         ("frames", "No data is lost, duplicated or reordered", sessions::frames(deployment, observed)),

@@ -17,7 +17,8 @@ pub(super) fn offline_access(deployment: &Deployment, observed: &Observed, settl
     };
     let mut found = Vec::new();
     let spared = Vec::from_iter(deployment.of_kind(Kind::Laptop).into_iter().filter(|it| !outage.hit.contains(it)));
-    let last_end_ms = later.iter().map(|it| it.end_ms).max().unwrap_or(0);
+    let during_outage = later.iter().filter(|fault| fault.begin_ms < outage.end_ms);
+    let last_end_ms = during_outage.map(|fault| fault.end_ms).max().unwrap_or(0);
     for what in spared.iter().map(|laptop| Asked::Session(*laptop, 0)) {
         let own =
             observed.requests.iter().filter(|it| it.what == what && is_settled(it.begin_ms) && is_settled(it.end_ms));

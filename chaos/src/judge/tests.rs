@@ -4,7 +4,9 @@ use selvedge_domain::Id;
 
 use super::*;
 use crate::check::{Attempt, Seen};
-use crate::observed::{AuditRecord, Ending, Finding, Health, Injected, Received, Revocation, Sample, Session};
+use crate::observed::{
+    AuditRecord, Deactivation, Ending, Finding, Health, Injected, Received, Revocation, Sample, Session,
+};
 use crate::plan::{Action, DEPLOYMENT, Degradation, Disaster};
 
 const BROKER: usize = 0;
@@ -84,6 +86,46 @@ fn each_judge_objects_to_what_it_is_for() {
     };
     assert!(only(&|it| it.revocations.push(revoked(Some((499, 900))))).is_empty());
     assert_eq!(only(&|it| it.revocations.push(revoked(Some((501, 900))))), ["revocation"]);
+}
+
+const SHUT_OUT: Deactivation = Deactivation {
+    asked_ms: 20_000,
+    status: Some(429),
+    ssh_ended_ms: Some(25_000),
+    is_suspended: Some(true),
+    watched_until_ms: 50_000,
+};
+
+#[test]
+fn a_single_deactivation_must_end_ssh_within_five_seconds_and_become_a_suspension() {
+    let judged = |deactivation: Deactivation| {
+        objecting(11_000, Action::Kill, |observed| observed.deactivations = [(6, deactivation)].into())
+    };
+    assert!(judged(SHUT_OUT).is_empty());
+    assert_eq!(judged(Deactivation { ssh_ended_ms: Some(25_001), ..SHUT_OUT }), ["revocation"]);
+    assert_eq!(judged(Deactivation { ssh_ended_ms: None, ..SHUT_OUT }), ["revocation"]);
+    assert_eq!(judged(Deactivation { is_suspended: Some(false), ..SHUT_OUT }), ["revocation"]);
+    assert_eq!(judged(Deactivation { status: Some(503), ..SHUT_OUT }), ["revocation"]);
+}
+
+#[test]
+fn a_deactivated_user_neither_keeps_a_session_nor_gets_back_in() {
+    let deployment = Deployment::parse("chaos.yaml", DEPLOYMENT).unwrap();
+    let judged = |dialled_ms: u64, last_frame_ms: u64| {
+        let mut session = Session { laptop: 6, is_leaver: true, dialled_ms, ..Session::default() };
+        session.at_application.receive(0, dialled_ms + 100);
+        session.at_application.receive(1, last_frame_ms);
+        let deactivations = [(6, SHUT_OUT)].into();
+        let observed = Observed { sessions: vec![session], deactivations, ..Observed::default() };
+        offboarding::deactivations(&deployment, &observed)
+    };
+    assert!(judged(1_000, 25_000).is_empty());
+    assert_eq!(judged(1_000, 25_001), ["the offboarded user on fra-laptop kept a session that was dialled at 1.0 s"]);
+    assert_eq!(
+        judged(45_000, 55_000),
+        ["the offboarded user on fra-laptop got back in with a session that was dialled at 45.0 s"]
+    );
+    assert!(judged(50_000, 55_000).is_empty());
 }
 
 fn after_disaster(change: impl FnOnce(&mut Observed)) -> Vec<&'static str> {

@@ -26,6 +26,8 @@ pub(crate) struct Answer {
     pub(crate) body: Value,
     pub(crate) position: Option<Id>,
     pub(crate) is_enforced: bool,
+    /// The broker says that no quorum has confirmed the state that it read.
+    pub(crate) is_stale: bool,
 }
 
 impl Api {
@@ -62,7 +64,8 @@ pub(crate) async fn send(request: RequestBuilder) -> Result<Answer, Failure> {
             return Err(Failure::Error(format!("{status}: {}", body["detail"].as_str().unwrap_or_default())));
         }
         let position = headers.get("selvedge-position").and_then(|value| value.to_str().ok()?.parse().ok());
-        Ok(Answer { body, position, is_enforced: headers.contains_key("preference-applied") })
+        let is_stale = headers.get("selvedge-read").is_some_and(|mode| mode == "stale");
+        Ok(Answer { body, position, is_enforced: headers.contains_key("preference-applied"), is_stale })
     };
     tokio::time::timeout(ANSWER_TIMEOUT, exchange).await.unwrap_or(Err(Failure::Hung))
 }

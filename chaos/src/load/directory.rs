@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::{sessions, timed};
 use crate::check::Attempt;
 use crate::lab::api::send;
-use crate::observed::{Asked, Revocation};
+use crate::observed::{Asked, Failure, Revocation};
 use crate::run::{Run, say};
 
 const PAUSE: Duration = Duration::from_millis(200);
@@ -31,6 +31,7 @@ pub(super) async fn write(run: Arc<Run>, first: usize) {
         let answer = timed(&run, Asked::Write(broker), send(request)).await;
         let mut observed = run.observed.lock();
         let Some((position, body)) = answer.and_then(|answer| Some((answer.position?, answer.body))) else {
+            // A 429 does not prove that the change was not applied either.
             observed.history.answer(op, Attempt::Maybe);
             continue;
         };
@@ -48,7 +49,14 @@ pub(super) async fn read(run: Arc<Run>, broker: usize) {
         &format!("/scim/v2/Users/{}", run.directory.registers[key]),
     );
     let invoked = run.observed.lock().history.tick();
-    if let Some(answer) = timed(&run, Asked::Read(broker), send(request)).await {
+    // A broker without a lease may answer from its last state, if it says so.
+    let current = async {
+        match send(request).await {
+            Ok(answer) if answer.is_stale => Err(Failure::Error("the response is marked as stale".to_owned())),
+            result => result,
+        }
+    };
+    if let Some(answer) = timed(&run, Asked::Read(broker), current).await {
         let value = answer.body["displayName"].as_str().unwrap_or_default().to_owned();
         run.observed.lock().history.read(key, value, answer.position.unwrap_or_default(), invoked);
     }
@@ -146,7 +154,7 @@ pub(crate) async fn restore(run: &Run, laptop: usize) {
 }
 
 /// The SCIM resource and operation that give a leaver access, or take it away.
-fn access_change(run: &Run, laptop: usize, has_access: bool) -> (String, Value) {
+pub(super) fn access_change(run: &Run, laptop: usize, has_access: bool) -> (String, Value) {
     let leaver = &run.directory.leavers[&laptop];
     if run.disables_users {
         return (format!("Users/{leaver}"), json!({ "op": "replace", "path": "active", "value": has_access }));

@@ -3,6 +3,7 @@
 pub(crate) mod applications;
 pub(crate) mod bulk;
 pub(crate) mod directory;
+pub(crate) mod offboarding;
 pub(crate) mod sessions;
 pub(crate) mod transfer;
 pub(crate) mod watch;

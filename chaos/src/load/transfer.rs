@@ -19,7 +19,7 @@ use crate::run::{Run, say};
 const BLOCK_BYTES: usize = 8 * 1_024;
 const BLOCK_INTERVAL: Duration = Duration::from_millis(50);
 /// Time limit for signing in, and for the last bytes to return.
-const WAIT_LIMIT: Duration = Duration::from_secs(30);
+pub(super) const WAIT_LIMIT: Duration = Duration::from_secs(30);
 
 /// Runs `faults`, with a transfer from each laptop to one of the first `applications`, if the scenario asks for that.
 ///
@@ -29,7 +29,7 @@ pub(crate) async fn during(run: &Run, applications: usize, faults: impl Future<O
     let mut opening = Vec::new();
     if let Some(openssh) = &run.openssh {
         for (nth, laptop) in deployment.of_kind(Kind::Laptop).into_iter().enumerate() {
-            opening.push(Transfer::open(run, openssh, laptop, nth % applications));
+            opening.push(Transfer::open(run, openssh, laptop, false, nth % applications));
         }
     }
     let opened = async { timeout(WAIT_LIMIT, try_join_all(opening)).await? };
@@ -49,8 +49,8 @@ pub(crate) async fn during(run: &Run, applications: usize, faults: impl Future<O
     Ok(())
 }
 
-struct Transfer {
-    laptop: usize,
+pub(super) struct Transfer {
+    pub(super) laptop: usize,
     ssh: Child,
     input: ChildStdin,
     output: ChildStdout,
@@ -58,8 +58,14 @@ struct Transfer {
 
 impl Transfer {
     /// Returns when the first byte has come back.
-    async fn open(run: &Run, openssh: &OpenSsh, laptop: usize, application: usize) -> anyhow::Result<Self> {
-        let mut session = sessions::dial(run, laptop, 0, application).await?;
+    pub(super) async fn open(
+        run: &Run,
+        openssh: &OpenSsh,
+        laptop: usize,
+        is_leaver: bool,
+        application: usize,
+    ) -> anyhow::Result<Self> {
+        let mut session = sessions::dial(run, laptop, is_leaver.into(), application).await?;
         session.write_u64(sessions::SSH).await?;
         // ssh has no SOCKS client, and a ProxyCommand could outlive a run that is killed.
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
@@ -72,6 +78,13 @@ impl Transfer {
         // The user's shell may print something first.
         while output.read_u8().await? != 0 {}
         Ok(Self { laptop, ssh, input, output })
+    }
+
+    /// Sends one byte, and waits for it to return.
+    pub(super) async fn echo(&mut self) -> std::io::Result<()> {
+        self.input.write_u8(0).await?;
+        self.output.read_u8().await?;
+        Ok(())
     }
 
     /// Sends until `finish`, and returns the number of bytes.

@@ -37,6 +37,8 @@ pub struct Scenario {
     pub(crate) http_checks: bool,
     /// The first application gets this setting, and all transfers over ssh.
     pub(crate) offline_for: Option<Time>,
+    /// Leavers have ssh sessions, and are deactivated with a single request at this time, instead of during each fault.
+    pub(crate) deactivate_once_at: Option<Time>,
     pub(crate) faults: Vec<Fault>,
     #[serde(default)]
     pub(crate) expect: Expect,
@@ -253,6 +255,10 @@ impl Scenario {
 
     /// **Errors** a word near the mistake, and what is wrong.
     fn check(&self, deployment: &Deployment) -> Result<(), (String, String)> {
+        if self.deactivate_once_at.is_some() && !(self.ssh && self.disable_users && self.offline_for.is_some()) {
+            let what = "`deactivate_once_at` needs `ssh`, `disable_users` and `offline_for`";
+            return Err(("deactivate_once_at".to_owned(), what.to_owned()));
+        }
         let roles = Roles::first(deployment);
         let resolve = |target: &Target| {
             target.resolve(deployment, roles).map_err(|word| {

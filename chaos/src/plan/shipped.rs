@@ -17,6 +17,7 @@ pub const SCENARIOS: &[(&str, &str)] = scenarios![
     "all-brokers-killed",
     "region-lost",
     "two-regions-lost",
+    "leaver-without-quorum",
     "offline-region-cut",
     "minority-partition",
     "one-way-partition",

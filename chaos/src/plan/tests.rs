@@ -64,6 +64,13 @@ fn a_scenario_with_a_single_broker_cannot_name_another() {
 }
 
 #[test]
+fn a_single_deactivation_needs_an_ssh_session_with_an_offline_application() {
+    let text = "ssh: true\ndeactivate_once_at: 15s\nfaults: [{kill: brokers}]";
+    let said = Scenario::parse("own.yaml", text, &deployment()).unwrap_err().to_string();
+    assert!(said.starts_with("own.yaml:2: ") && said.contains("`offline_for`"), "{said}");
+}
+
+#[test]
 fn the_seed_decides_the_random_faults() {
     let scenario = Scenario::parse("own.yaml", "faults: [{random: 10}]", &deployment()).unwrap();
     let chosen = |seed| expand(&scenario.faults, &deployment(), true, &mut rand::rngs::StdRng::seed_from_u64(seed));
