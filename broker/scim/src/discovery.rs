@@ -5,6 +5,7 @@
 use serde_json::{Value, json};
 
 use super::attributes::{Attribute, ENTERPRISE, Form, GROUP, Resource, USER, enterprise};
+use super::patch::{OPERATIONS_MAX, USER_BYTES_MAX};
 use super::{COUNT_MAX, list};
 
 /// `ServiceProviderConfig`.
@@ -12,7 +13,8 @@ pub(super) fn config(base: &str) -> Value {
     json!({
         "schemas": ["urn:ietf:params:scim:schemas:core:2.0:ServiceProviderConfig"],
         "patch": { "supported": true },
-        "bulk": { "supported": false, "maxOperations": 0, "maxPayloadSize": 0 },
+        // SCIM has no field for the limits of a PATCH. authentik uses `maxOperations`, and reads 0 as unlimited.
+        "bulk": { "supported": false, "maxOperations": OPERATIONS_MAX, "maxPayloadSize": USER_BYTES_MAX },
         "filter": { "supported": true, "maxResults": COUNT_MAX },
         "changePassword": { "supported": false },
         "sort": { "supported": false },
@@ -127,4 +129,22 @@ fn refer(described: &mut Value, attribute: &str, sub: &str) {
     };
     described["type"] = "reference".into();
     described["referenceTypes"] = json!([to]);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::patch;
+
+    #[test]
+    fn a_patch_may_have_the_advertised_number_of_operations() {
+        let advertised = usize::try_from(config("")["bulk"]["maxOperations"].as_u64().unwrap()).unwrap();
+        let parse = |count: usize, resource: Resource| {
+            let operations = vec![json!({ "op": "replace", "path": "displayName", "value": "x" }); count];
+            patch::parse(json!({ "Operations": operations }), resource)
+        };
+        assert!(parse(advertised, Resource::User).is_ok());
+        assert!(parse(advertised, Resource::Group).is_ok());
+        assert!(parse(advertised + 1, Resource::User).is_err());
+    }
 }

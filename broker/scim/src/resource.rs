@@ -165,7 +165,7 @@ pub(super) fn group_fields(body: Value) -> Result<GroupBody, Error> {
         return Err(Error::value("`displayName` is required"));
     }
     let external_id = take_text(&mut object, "externalId")?;
-    let MemberIds { ids: members, unknown, nested } = member_ids(&object.remove("members").unwrap_or_default())?;
+    let MemberIds { ids: members, unknown, nested, .. } = member_ids(&object.remove("members").unwrap_or_default())?;
     Ok(GroupBody { display_name, external_id, members, unknown, nested })
 }
 
@@ -174,6 +174,8 @@ pub(super) fn group_fields(body: Value) -> Result<GroupBody, Error> {
 pub(super) struct MemberIds {
     /// IDs of the members that are not declared to be groups.
     pub ids: Vec<Id>,
+    /// IDs that are marked `"operation": "delete"`, as in SCIM 1.1. They are not among `ids`.
+    pub deleted: Vec<Id>,
     /// Number of those with an ID that no user can have.
     pub unknown: usize,
     /// The first member that is declared to be a group.
@@ -189,13 +191,18 @@ pub(super) fn member_ids(members: &Value) -> Result<MemberIds, Error> {
     };
     let mut parsed = MemberIds::default();
     for element in elements {
+        let operation = element.as_object().and_then(|member| field(member, "operation")).and_then(Value::as_str);
+        let is_deleted = operation.is_some_and(|operation| operation.eq_ignore_ascii_case("delete"));
         if let Some(group) = declared_group(element) {
-            parsed.nested.get_or_insert_with(|| group.to_owned());
+            if !is_deleted {
+                parsed.nested.get_or_insert_with(|| group.to_owned());
+            }
             continue;
         }
         let id = value_of(element).as_str();
         let id = id.ok_or_else(|| Error::value("a member must be an object with a user's ID as `value`"))?;
         match id.parse() {
+            Ok(id) if is_deleted => parsed.deleted.push(id),
             Ok(id) => parsed.ids.push(id),
             Err(_) => parsed.unknown += 1,
         }
@@ -205,7 +212,7 @@ pub(super) fn member_ids(members: &Value) -> Result<MemberIds, Error> {
 
 /// The ID of a member whose `type` or `$ref` says that it is a group.
 fn declared_group(member: &Value) -> Option<&str> {
-    let text = |name: &str| member.as_object()?.iter().find(|(key, _)| key.eq_ignore_ascii_case(name))?.1.as_str();
+    let text = |name: &str| field(member.as_object()?, name)?.as_str();
     let referenced = text("$ref").and_then(|url| {
         let mut segments = url.trim_end_matches('/').rsplit('/');
         let id = segments.next()?;
@@ -217,8 +224,12 @@ fn declared_group(member: &Value) -> Option<&str> {
 
 /// The `value` of an element of a list, or the element itself.
 pub(super) fn value_of(element: &Value) -> &Value {
-    let value = element.as_object().and_then(|object| object.iter().find(|(key, _)| key.eq_ignore_ascii_case("value")));
-    value.map_or(element, |(_, value)| value)
+    element.as_object().and_then(|object| field(object, "value")).unwrap_or(element)
+}
+
+/// Looks up a field, ignoring the case of its name.
+pub(super) fn field<'o>(object: &'o Map<String, Value>, name: &str) -> Option<&'o Value> {
+    object.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
 }
 
 /// Parses a boolean, or the string that Entra ID sends instead.
@@ -462,6 +473,19 @@ mod tests {
                 ENTERPRISE: { "department": "R&D", "manager": { "value": "1-4" } },
             })
         );
+    }
+
+    #[test]
+    fn a_user_from_a_onelogin_template_with_empty_fields_is_accepted() {
+        let body = json!({
+            "id": null, "userName": "anna", "active": false, "title": "",
+            "emails": { "value": "a@b", "type": "work", "primary": true },
+            ENTERPRISE: { "department": "", "manager": { "managerId": "", "displayName": " " } },
+        });
+        let fields = user_fields(body, Some(true)).unwrap();
+        assert!(!fields.active);
+        let attributes: Value = serde_json::from_str(&fields.attributes).unwrap();
+        assert_eq!(attributes["emails"][0]["value"], "a@b");
     }
 
     #[test]

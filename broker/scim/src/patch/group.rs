@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use selvedge_domain::Id;
 use serde_json::{Value, json};
 
-use super::{Kind, Operation, Target};
+use super::{Kind, OPERATIONS_MAX, Operation, Target};
 use crate::error::Error;
 use crate::resource::{MemberIds, member_ids};
 
@@ -34,13 +34,14 @@ pub(crate) struct GroupChange {
 /// Combines the operations on a group, in order. `present` returns the current members; it is called only for a filter
 /// other than `value eq`.
 ///
-/// **Errors** `invalidValue`, `noTarget`.
+/// **Errors** `invalidValue`, `invalidSyntax`, `mutability`.
 pub(crate) fn group_change(
     operations: &[Operation],
     present: impl FnOnce() -> Vec<(Id, Value)>,
 ) -> Result<GroupChange, Error> {
     let mut change = GroupChange::default();
     let present = LazyCell::new(present);
+    let mut searches = 0;
     for operation in operations {
         let Target::At { named, filter } = &operation.target else { continue };
         match (named.attribute.name, filter) {
@@ -54,30 +55,25 @@ pub(crate) fn group_change(
                 (_, Kind::Remove) | (Value::Null, _) => change.external_id = Some(String::new()),
                 _ => return Err(Error::value("`externalId` must be a string")),
             },
-            ("members", Some(filter)) => {
-                let ids =
-                    match filter.equalities().filter(|wanted| wanted.len() == 1).and_then(|mut w| w.remove("value")) {
-                        Some(id) => change.known(&id, operation.kind)?,
-                        None => {
-                            change.depends = true;
-                            present.iter().filter(|(_, member)| filter.element(member)).map(|(id, _)| *id).collect()
-                        }
-                    };
-                match operation.kind {
-                    Kind::Remove => change.take_out(ids),
-                    _ => return Err(Error::bad("mutability", "members can only be added or removed")),
+            ("members", Some(filter)) => match (operation.kind, operation.target.member()) {
+                (Kind::Remove, Some(id)) => change.apply(Kind::Remove, &id)?,
+                (Kind::Add, Some(id)) if operation.value.is_null() => change.apply(Kind::Add, &id)?,
+                (Kind::Remove, None) => {
+                    searches += 1;
+                    if searches > OPERATIONS_MAX {
+                        return Err(Error::syntax(format!(
+                            "a PATCH can have at most {OPERATIONS_MAX} filters other than `value eq`"
+                        )));
+                    }
+                    change.depends = true;
+                    let matching = present.iter().filter(|(_, member)| filter.element(member));
+                    change.take_out(matching.map(|(id, _)| *id).collect());
                 }
-            }
+                _ => return Err(Error::bad("mutability", "members can only be added or removed")),
+            },
             ("members", None) => match operation.kind {
                 Kind::Remove if operation.value.is_null() || operation.value == json!([]) => change.replace(Vec::new()),
-                kind => {
-                    let ids = change.known(&operation.value, kind)?;
-                    match kind {
-                        Kind::Add => change.put_in(ids),
-                        Kind::Remove => change.take_out(ids),
-                        Kind::Replace => change.replace(ids),
-                    }
-                }
+                kind => change.apply(kind, &operation.value)?,
             },
             _ => {}
         }
@@ -86,14 +82,20 @@ pub(crate) fn group_change(
 }
 
 impl GroupChange {
-    /// The members that a value names. Counts entries whose ID no user can have as unknown.
-    fn known(&mut self, value: &Value, kind: Kind) -> Result<Vec<Id>, Error> {
-        let MemberIds { ids, unknown, nested } = member_ids(value)?;
+    /// Adds, removes or sets the members that a value names. Counts entries whose ID no user can have as unknown.
+    fn apply(&mut self, kind: Kind, value: &Value) -> Result<(), Error> {
+        let MemberIds { ids, deleted, unknown, nested } = member_ids(value)?;
         self.unknown += unknown;
         if kind != Kind::Remove && self.nested.is_none() {
             self.nested = nested;
         }
-        Ok(ids)
+        match kind {
+            Kind::Add => self.put_in(ids),
+            Kind::Remove => self.take_out(ids),
+            Kind::Replace => self.replace(ids),
+        }
+        self.take_out(deleted);
+        Ok(())
     }
 
     fn put_in(&mut self, ids: Vec<Id>) {
@@ -126,6 +128,14 @@ mod tests {
     use crate::attributes::Resource;
     use crate::patch::parse;
 
+    fn change_of(body: Value) -> Result<GroupChange, Error> {
+        group_change(&parse(body, Resource::Group)?.operations, Vec::new)
+    }
+
+    fn ids(seqs: impl IntoIterator<Item = u64>) -> BTreeSet<Id> {
+        seqs.into_iter().map(|seq| Id::new(1, seq)).collect()
+    }
+
     #[test]
     fn members_are_added_and_removed_in_every_dialect() {
         let id = |seq| Id::new(1, seq);
@@ -151,6 +161,15 @@ mod tests {
             (json!([{ "op": "remove", "path": "members[value eq \"1-2\"]" }]), vec![], vec![2]),
             (json!([{ "op": "Remove", "path": "members", "value": [{ "value": "1-2" }] }]), vec![], vec![2]),
             (json!([{ "op": "remove", "path": "members[display eq \"Eve\"]" }]), vec![], vec![8]),
+            // OneLogin
+            (json!([{ "op": "add", "path": "members[ value eq \"1-2\" ]" }]), vec![2], vec![]),
+            (json!([{ "op": "remove", "path": "members[ value eq \"1-2\" ]" }]), vec![], vec![2]),
+            (json!([{ "op": "add", "path": "members[value ne \"1-2\"]" }]), vec![], vec![]),
+            (
+                json!([{ "op": "add", "path": "members", "value": [{ "value": "1-2", "operation": "delete" }] }]),
+                vec![],
+                vec![2],
+            ),
             (
                 json!([{ "op": "add", "path": "members", "value": [{ "value": "1-2" }] },
                 { "op": "remove", "path": "members[value eq \"1-2\"]" }]),
@@ -179,5 +198,56 @@ mod tests {
         assert_eq!(replaced.display_name.as_deref(), Some("new"));
         assert_eq!(change(json!([{ "op": "remove", "path": "members" }])).members, Some(BTreeSet::new()));
         assert!(change(json!([{ "op": "remove", "path": "members[display eq \"Eve\"]" }])).depends);
+    }
+
+    #[test]
+    fn one_operation_per_member_is_limited_like_a_list_of_members() {
+        // As authentik writes them.
+        let add = |seq: u64| json!({ "op": "add", "path": "members", "value": [{ "value": format!("1-{seq}") }] });
+        let remove = |seq: u64| json!({ "op": "remove", "path": format!("members[value eq \"1-{seq}\"]") });
+        let operations: Vec<Value> = (1..=1_500).map(add).chain((1_501..=3_000).map(remove)).collect();
+        let change = change_of(json!({ "Operations": operations })).unwrap();
+        assert_eq!((change.add, change.remove), (ids(1..=1_500), ids(1_501..=3_000)));
+    }
+
+    #[test]
+    fn searches_of_the_members_are_limited() {
+        let search = json!({ "op": "remove", "path": "members[display eq \"eve\"]" });
+        let searches = |count: usize| {
+            let operations = vec![search.clone(); count];
+            change_of(json!({ "Operations": operations }))
+        };
+        assert!(searches(OPERATIONS_MAX).is_ok());
+        assert_eq!(searches(OPERATIONS_MAX + 1).unwrap_err().scim_type, Some("invalidSyntax"));
+    }
+
+    #[test]
+    fn a_partial_group_of_scim_1_adds_and_removes_members() {
+        let members = json!([{ "value": "1-2", "operation": "add" }, { "value": "1-3", "operation": "delete" }]);
+        let change = change_of(json!({ "members": members })).unwrap();
+        assert_eq!(change, GroupChange { add: ids([2]), remove: ids([3]), ..GroupChange::default() });
+
+        let mut body = json!({ "schemas": ["urn:scim:schemas:core:1.0"], "members": [{ "value": "1-2" }] });
+        assert_eq!(change_of(body.clone()).unwrap(), GroupChange { add: ids([2]), ..GroupChange::default() });
+        body["meta"] = json!({ "attributes": ["members"] });
+        let change = change_of(body).unwrap();
+        assert_eq!((change.members, change.add), (Some(BTreeSet::new()), ids([2])));
+    }
+
+    #[test]
+    fn a_complete_group_is_not_taken_for_a_partial_one() {
+        let body =
+            json!({ "schemas": [Resource::Group.schema()], "displayName": "g", "members": [{ "value": "1-2" }] });
+        assert_eq!(change_of(body).unwrap_err().scim_type, Some("invalidSyntax"));
+    }
+
+    #[test]
+    fn keycloak_removes_the_last_member() {
+        let change = change_of(json!({ "Operations": [
+            { "path": "members", "op": "remove" },
+            { "path": "displayName", "op": "replace", "value": "sales" },
+            { "path": "externalId", "op": "replace", "value": "5c4d7483" },
+        ] }));
+        assert_eq!(change.unwrap().members, Some(BTreeSet::new()));
     }
 }

@@ -1,21 +1,26 @@
-//! PATCH requests, as the RFC, Okta and Entra ID write them.
+//! PATCH requests, as the RFC and the common directories write them.
 //!
 //! **Source** RFC 7644, section 3.5.2.
 
 mod group;
 mod user;
 
-use serde_json::{Map, Value};
+use selvedge_domain::limits::{MEMBERS_CHANGE_MAX, SCIM_BYTES_MAX};
+use serde_json::{Map, Value, json};
 
 use super::attributes::{ENTERPRISE, Form, Named, Resource};
 use super::error::Error;
 use super::filter::Filter;
-use super::resource::flag;
+use super::resource::{field, flag};
 pub(super) use group::{GroupChange, group_change};
 pub(super) use user::apply_to_user;
 
-/// Most operations in one request.
+/// Most operations in one request that each read a whole attribute: any on a user, and searches of a group's members.
+/// The others cost no more than the members that they name, and so have the limit for members.
 pub(super) const OPERATIONS_MAX: usize = 1_000;
+
+/// Largest PATCH body for a user, in bytes. A larger one holds more than a user can have.
+pub(super) const USER_BYTES_MAX: usize = 2 * SCIM_BYTES_MAX;
 
 /// What an operation does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +49,15 @@ enum Target {
     Enterprise,
 }
 
+impl Target {
+    /// The ID in `members[value eq "ID"]`; none for any other target.
+    fn member(&self) -> Option<Value> {
+        let Self::At { named, filter: Some(filter) } = self else { return None };
+        let mut equalities = filter.equalities()?;
+        if named.attribute.name == "members" && equalities.len() == 1 { equalities.remove("value") } else { None }
+    }
+}
+
 /// A parsed PATCH body.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Patch {
@@ -59,18 +73,48 @@ pub(super) struct Patch {
 /// **Errors** `invalidSyntax`, `invalidPath`, `invalidFilter`, `noTarget`.
 pub(super) fn parse(body: Value, resource: Resource) -> Result<Patch, Error> {
     let Value::Object(body) = body else { return Err(Error::syntax("the body is not a JSON object")) };
-    let operations = body.into_iter().find(|(key, _)| key.eq_ignore_ascii_case("operations"));
-    let Some((_, Value::Array(operations))) = operations else {
-        return Err(Error::syntax("a PATCH must have a list of `Operations`"));
+    let operations = if resource == Resource::Group && is_scim_1(&body) {
+        scim_1_operations(body)
+    } else {
+        match body.into_iter().find(|(key, _)| key.eq_ignore_ascii_case("operations")) {
+            Some((_, Value::Array(operations))) => operations,
+            _ => return Err(Error::syntax("a PATCH must have a list of `Operations`")),
+        }
     };
-    if operations.is_empty() || operations.len() > OPERATIONS_MAX {
-        return Err(Error::syntax(format!("a PATCH must have 1 to {OPERATIONS_MAX} operations")));
+    let operations_max = match resource {
+        Resource::User => OPERATIONS_MAX,
+        Resource::Group => MEMBERS_CHANGE_MAX,
+    };
+    if operations.is_empty() || operations.len() > operations_max {
+        return Err(Error::syntax(format!("a PATCH must have 1 to {operations_max} operations")));
     }
     let mut parsed = Patch::default();
     for operation in operations {
         parse_one(operation, resource, &mut parsed)?;
     }
     Ok(parsed)
+}
+
+/// Returns true if a body is a partial group, as in SCIM 1.1. The schema or a member's `operation` must show that: a
+/// complete group sent by mistake would otherwise succeed without removing the members that it leaves out.
+fn is_scim_1(body: &Map<String, Value>) -> bool {
+    let is_old = |schema: &Value| schema == "urn:scim:schemas:core:1.0";
+    let has_operation = |member: &Value| member.as_object().is_some_and(|member| field(member, "operation").is_some());
+    field(body, "operations").is_none()
+        && (elements(body, "schemas").iter().any(is_old) || elements(body, "members").iter().any(has_operation))
+}
+
+/// In SCIM 1.1, the attributes in `meta.attributes` are removed, and then the body is merged into the resource.
+fn scim_1_operations(body: Map<String, Value>) -> Vec<Value> {
+    let meta = field(&body, "meta").and_then(Value::as_object);
+    let removed = meta.map(|meta| elements(meta, "attributes")).unwrap_or_default();
+    let mut operations: Vec<Value> = removed.iter().map(|path| json!({ "op": "remove", "path": path })).collect();
+    operations.push(json!({ "op": "add", "value": body }));
+    operations
+}
+
+fn elements<'o>(object: &'o Map<String, Value>, name: &str) -> &'o [Value] {
+    field(object, name).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
 }
 
 fn parse_one(operation: Value, resource: Resource, parsed: &mut Patch) -> Result<(), Error> {
@@ -93,8 +137,8 @@ fn parse_one(operation: Value, resource: Resource, parsed: &mut Patch) -> Result
     match path {
         Some(Value::String(path)) => match (target(&path, resource)?, value) {
             (Some(target), Some(value)) => parsed.operations.push(Operation { kind, target, value }),
-            // Only `remove` makes sense without a value.
-            (Some(target), None) if kind == Kind::Remove => {
+            // Only `remove` needs no value, and `add` if its path names the member, as OneLogin writes it.
+            (Some(target), None) if kind == Kind::Remove || (kind == Kind::Add && target.member().is_some()) => {
                 parsed.operations.push(Operation { kind, target, value: Value::Null });
             }
             _ => parsed.ignored.push(path),
@@ -150,17 +194,14 @@ fn target(path: &str, resource: Resource) -> Result<Option<Target>, Error> {
 /// Returns true if a body disables its user, even if the rest of the body is invalid. The last value of `active`
 /// decides, in a PATCH or in a whole resource.
 pub(super) fn disables(body: &Value) -> bool {
-    let field = |object: &Map<String, Value>, name: &str| {
-        object.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value.clone())
-    };
     let Value::Object(body) = body else { return false };
     let Some(Value::Array(operations)) = field(body, "operations") else {
-        return field(body, "active").is_some_and(|active| flag(&active) == Some(false));
+        return field(body, "active").is_some_and(|active| flag(active) == Some(false));
     };
     let mut last = None;
     for operation in operations {
         let mut one = Patch::default();
-        if parse_one(operation, Resource::User, &mut one).is_err() {
+        if parse_one(operation.clone(), Resource::User, &mut one).is_err() {
             continue;
         }
         for Operation { kind, target, value } in one.operations {
@@ -179,7 +220,6 @@ pub(super) fn disables(body: &Value) -> bool {
 #[cfg(test)]
 mod tests {
     use selvedge_domain::Id;
-    use serde_json::json;
 
     use super::super::resource::user_fields;
     use super::*;
@@ -207,6 +247,12 @@ mod tests {
             json!([{ "op": "Replace", "path": "active", "value": "False" }]),
             json!([{ "op": "replace", "path": "active", "value": false }]),
             json!([{ "op": "Add", "path": "ACTIVE", "value": "false" }]),
+            // Keycloak
+            json!([
+                { "path": "active", "op": "replace", "value": "false" },
+                { "path": "userName", "op": "replace", "value": "anna" },
+                { "path": "displayName", "op": "replace", "value": "Anna A" },
+            ]),
             json!([{ "OP": "replace", "Path": "urn:ietf:params:scim:schemas:core:2.0:User:active", "Value": false }]),
             json!([{ "op": "replace", "path": null, "value": { "id": "9-9", "Active": "False" } }]),
         ] {
