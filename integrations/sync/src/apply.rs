@@ -16,13 +16,17 @@ use crate::plan::{Plan, Step};
 use crate::scim::{Client, Error};
 use crate::stored::{self, Revision, StoredUser};
 
-/// Requests in flight. Brokers commit concurrent writes together.
-const CONCURRENCY: usize = 16;
+/// Writes of users in flight, which brokers commit together. A broker allows twice as many, so leavers need not wait.
+const USER_WRITES_MAX: usize = 64;
+/// Fewer, because each can have many members, and sign-ins wait behind them in the log.
+const GROUP_WRITES_MAX: usize = 16;
 const MEMBERS_PER_REQUEST: usize = 2_000;
 /// Rejections after which a step that cannot take access away is abandoned: each costs an audit record in every run.
 const REJECTIONS_MAX: usize = 100;
+/// Failures to disable a user after which the cluster counts as unavailable: each has been retried for a long time.
+const FAILURES_MAX: usize = USER_WRITES_MAX;
 
-/// The source's IDs of accounts that were found disabled after the plan was made.
+/// The source's IDs of accounts that were found disabled or deleted after the plan was made.
 pub(crate) type Leavers = Mutex<BTreeSet<String>>;
 
 /// What a run has written so far.
@@ -56,7 +60,7 @@ impl Progress {
     }
 }
 
-/// Disables the users with these IDs in the source, and updates `users` to match.
+/// Disables the users with these IDs in the source, and updates `users` to match. One that fails does not stop the others.
 pub(crate) async fn disable_listed(
     client: &Client,
     users: &mut [StoredUser],
@@ -70,15 +74,22 @@ pub(crate) async fn disable_listed(
         }
     }
     let writes = stream::iter(writes).map(|(at, id)| async move { (at, disable(client, id).await) });
-    let mut writes = writes.buffer_unordered(CONCURRENCY);
-    while let Some((at, result)) = writes.next().await {
+    let mut writes = writes.buffer_unordered(USER_WRITES_MAX);
+    let mut failures = Vec::new();
+    while failures.len() < FAILURES_MAX
+        && let Some((at, result)) = writes.next().await
+    {
         let user = &mut users[at];
-        if let Some(revision) = progress.record(result, || format!("disable user `{}`", user.name))? {
-            user.revision = revision;
-            user.active = false;
+        match progress.record(result, || format!("disable user `{}`", user.name)) {
+            Ok(Some(revision)) => {
+                user.revision = revision;
+                user.active = false;
+            }
+            Ok(None) => {}
+            Err(error) => failures.push(error),
         }
     }
-    Ok(())
+    failures.into_iter().next().map_or(Ok(()), Err)
 }
 
 /// Applies a plan. A rejected change cancels only the changes that depend on it.
@@ -93,10 +104,13 @@ pub(crate) async fn apply(
     let mut writer = Writer { client, plan, leavers, users, groups };
     let mut has_written_groups = false;
     for step in Step::ORDER {
-        if step == Step::AddDeniedMembers && has_written_groups {
+        if step == Step::CreateUser && has_written_groups {
             writer.refresh_denied().await?;
         }
-        let targets = writer.plan.targets(step);
+        let mut targets = writer.plan.targets(step);
+        if step == Step::Enable {
+            targets.retain(|&at| !writer.plan.starts_active(at));
+        }
         if targets.is_empty() {
             continue;
         }
@@ -128,9 +142,7 @@ impl Writer<'_> {
     /// A deny may have been waiting for a group that this run has created or renamed.
     async fn refresh_denied(&mut self) -> Result<(), Error> {
         let denied = stored::read_denied(self.client).await?;
-        for (group, known) in self.plan.groups.iter_mut().zip(&self.groups) {
-            group.is_denied |= known.as_ref().is_some_and(|known| denied.contains(&known.id));
-        }
+        self.plan.mark_denied(|at| self.groups[at].as_ref().is_some_and(|known| denied.contains(&known.id)));
         Ok(())
     }
 
@@ -155,7 +167,7 @@ impl Writer<'_> {
         progress: &mut Progress,
     ) -> Result<BTreeMap<usize, Revision>, Error> {
         let writes = stream::iter(targets).map(|at| async move { (at, self.write(step, at).await) });
-        let mut writes = writes.buffer_unordered(CONCURRENCY);
+        let mut writes = writes.buffer_unordered(if step.is_about_user() { USER_WRITES_MAX } else { GROUP_WRITES_MAX });
         let mut written = BTreeMap::new();
         let mut rejections = 0;
         while let Some((at, result)) = writes.next().await {
@@ -185,6 +197,7 @@ impl Writer<'_> {
     async fn write(&self, step: Step, at: usize) -> Result<Revision, Error> {
         let user = || &self.plan.users[at];
         let group = || &self.plan.groups[at];
+        let has_left = || user().listed.is_some_and(|listed| self.leavers.lock().contains(&listed.id));
         let revisions = if step.is_about_user() { &self.users } else { &self.groups };
         let known = || revisions[at].as_ref().expect("a failed creation cancels the later steps");
         match step {
@@ -199,7 +212,10 @@ impl Writer<'_> {
             Step::UpdateUser => {
                 self.change(Method::PUT, "Users", known(), self.resource(at, user().is_disabled.then_some(false))).await
             }
-            Step::CreateUser => self.client.post("Users?attributes=meta", &self.resource(at, Some(false))).await,
+            Step::CreateUser => {
+                let is_active = self.plan.starts_active(at) && !has_left();
+                create(self.client, "Users", &self.resource(at, Some(is_active))).await
+            }
             Step::FreeGroupName | Step::RenameGroup => {
                 let name = if step == Step::RenameGroup { &group().naming.name } else { &group().naming.aside };
                 self.change(Method::PATCH, "Groups", known(), replace(json!({ "displayName": name }))).await
@@ -211,7 +227,7 @@ impl Writer<'_> {
                     "externalId": group.listed.map(|it| &it.id),
                     "displayName": group.name(),
                 });
-                self.client.post("Groups?attributes=meta", &body).await
+                create(self.client, "Groups", &body).await
             }
             Step::AddDeniedMembers | Step::AddMembers => {
                 self.change_members(known().clone(), "add", &group().add).await
@@ -219,10 +235,7 @@ impl Writer<'_> {
             Step::RemoveMembers | Step::RemoveDeniedMembers => {
                 self.change_members(known().clone(), "remove", &group().remove).await
             }
-            Step::Enable => {
-                let has_left = user().listed.is_some_and(|it| self.leavers.lock().contains(&it.id));
-                self.change(Method::PUT, "Users", known(), self.resource(at, Some(!has_left))).await
-            }
+            Step::Enable => self.change(Method::PUT, "Users", known(), self.resource(at, Some(!has_left()))).await,
         }
     }
 
@@ -252,6 +265,17 @@ impl Writer<'_> {
     fn members(&self, users: &[usize]) -> Value {
         let id = |at: usize| self.users[at].as_ref().expect("a failed creation cancels the memberships").id;
         users.iter().map(|&at| json!({ "value": id(at).to_string() })).collect()
+    }
+}
+
+/// A repeated creation may conflict with its own first attempt. An `Idempotency-Key` would prevent that, but makes every
+/// broker keep a row for each new user for a day.
+async fn create(client: &Client, kind: &str, resource: &Value) -> Result<Revision, Error> {
+    match client.post(&format!("{kind}?attributes=meta"), resource).await {
+        Err(error @ Error::Status { status: StatusCode::CONFLICT, is_repeated: true, .. }) => {
+            stored::find(client, kind, &resource["externalId"]).await?.ok_or(error)
+        }
+        result => result,
     }
 }
 

@@ -3,8 +3,9 @@
 //! A run reads the cluster, lists the source, plans and applies. No state is kept between runs.
 //!
 //! **Invariant:** only users and groups with an `externalId` are changed. They are matched by that ID, never by name.
-//! **Invariant:** absence counts only in a complete listing, but an account that is listed as disabled is always disabled.
-//! **Invariant:** a user becomes active only after all of their memberships have been written.
+//! **Invariant:** leavers, whose accounts are disabled or `deleted` in the source, are disabled before groups are listed or
+//! a plan is made, so no later failure or hold delays them. Every other change needs a complete listing.
+//! **Invariant:** a user becomes active only after they have joined all of their denied groups.
 //! **Invariant:** a sync has no credential for the cluster but its directory's SCIM token (`scim`).
 //! **Invariant:** members are added before any are removed, so that a move between groups cuts no session (`plan`).
 #![warn(missing_docs)]
@@ -12,6 +13,7 @@
 mod apply;
 mod attributes;
 pub mod config;
+mod deleted;
 mod effects;
 pub mod google;
 pub mod ldap;

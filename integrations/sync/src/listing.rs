@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use tokio::sync::mpsc;
 
+use crate::deleted::Expected;
+
 /// One reading of a source.
 #[derive(Clone, Debug, Default)]
 pub struct Listing {
@@ -15,7 +17,11 @@ pub struct Listing {
     pub disabled: Vec<String>,
     /// Problems that leave the listing complete.
     pub warnings: Vec<String>,
-    /// Receives the IDs of the disabled accounts before groups are read.
+    /// The users to look for.
+    pub(crate) expected: Expected,
+    /// IDs of the expected users who no longer exist.
+    pub(crate) deleted: Vec<String>,
+    /// Receives the IDs of the leavers before groups are read.
     pub(crate) on_users: Option<mpsc::Sender<BTreeSet<String>>>,
 }
 
@@ -24,14 +30,14 @@ impl Listing {
     pub(crate) fn finish_users(&self) {
         if let Some(sender) = &self.on_users {
             // If the queue is full, they are disabled when the listing ends.
-            let _ = sender.try_send(self.disabled_ids());
+            let _ = sender.try_send(self.leaver_ids());
         }
     }
 
-    /// The IDs of all accounts that any entry calls disabled.
-    pub(crate) fn disabled_ids(&self) -> BTreeSet<String> {
+    /// The IDs of all accounts that are deleted, or that any entry calls disabled. They count even after an error.
+    pub(crate) fn leaver_ids(&self) -> BTreeSet<String> {
         let selected = self.users.iter().filter(|user| !user.active).map(|user| &user.id);
-        selected.chain(&self.disabled).filter(|id| !id.is_empty()).cloned().collect()
+        selected.chain(&self.disabled).chain(&self.deleted).filter(|id| !id.is_empty()).cloned().collect()
     }
 }
 

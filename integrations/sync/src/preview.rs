@@ -10,6 +10,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::config::Config;
+use crate::deleted::Expected;
 use crate::listing::Listing;
 use crate::plan::guard::{self, Held};
 use crate::plan::{Plan, Step, Withheld};
@@ -48,10 +49,10 @@ pub async fn dry_run(config: &Config) -> Result<DryRun, Error> {
     let client = Client::new(config)?;
     let state: SyncState = client.get("Sync").await?;
     let stored = Stored::read(&client).await?;
-    let mut listing = Listing::default();
+    let scope = config.source.scope();
+    let mut listing = Listing { expected: Expected::new(&stored.users, &scope, &state.scope), ..Listing::default() };
     config.source.list(&mut listing).await?;
 
-    let scope = config.source.scope();
     let mut plan = Plan::new(&stored, &listing, &Withheld::default());
     let hold = Held::of(&plan, &listing, &scope, &state.scope, &effects::ask(&client, &plan).await);
     if hold.is_none() && plan.listed_users() == 0 {

@@ -17,7 +17,7 @@ use crate::config::{self, Config};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a failed request is retried: enough for an election.
 const OUTAGE_MAX: Duration = Duration::from_secs(15);
-/// How long a rate-limited request is retried.
+/// How long a request is retried after a 429, which also stands for overload, a lost quorum and an unknown outcome.
 const THROTTLED_MAX: Duration = Duration::from_secs(120);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(3));
 const RESPONSE_BYTES_MAX: usize = 128 << 20;
@@ -64,6 +64,8 @@ pub enum Error {
         detail: String,
         /// The `Retry-After` header.
         retry_after: Option<Duration>,
+        /// True if an earlier attempt may have made the change.
+        is_repeated: bool,
     },
 }
 
@@ -112,6 +114,15 @@ impl Client {
         Ok(Self { http: http.build()?, base: format!("{}/scim/v2", config.url), authorization })
     }
 
+    #[cfg(test)]
+    pub fn unencrypted(base: String) -> Self {
+        Self {
+            http: http_client::plain().build().unwrap(),
+            base,
+            authorization: HeaderValue::from_static("Bearer test"),
+        }
+    }
+
     pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
         self.send(Method::GET, path, None, None).await
     }
@@ -131,8 +142,9 @@ impl Client {
     ) -> Result<T, Error> {
         let started = Instant::now();
         let mut backoff = RETRY;
+        let mut is_repeated = false;
         loop {
-            let error = match self.attempt(method.clone(), path, version, body).await {
+            let error = match self.attempt(method.clone(), path, version, body, is_repeated).await {
                 Ok(bytes) => return Ok(serde_json::from_slice(&bytes)?),
                 Err(error) => error,
             };
@@ -144,6 +156,7 @@ impl Client {
                 return Err(error);
             }
             sleep(wait).await;
+            is_repeated = true;
         }
     }
 
@@ -153,6 +166,7 @@ impl Client {
         path: &str,
         version: Option<&str>,
         body: Option<&Value>,
+        is_repeated: bool,
     ) -> Result<Vec<u8>, Error> {
         let url = format!("{}/{path}", self.base);
         let mut request = self.http.request(method, url).header(AUTHORIZATION, self.authorization.clone());
@@ -175,7 +189,7 @@ impl Client {
                 let problem = serde_json::from_slice::<Problem>(&bytes);
                 let detail =
                     problem.map_or_else(|_| "no details".to_owned(), |problem| printable::line(&problem.detail));
-                Err(Error::Status { status, detail, retry_after: retry_after_s.map(Duration::from_secs) })
+                Err(Error::Status { status, detail, retry_after: retry_after_s.map(Duration::from_secs), is_repeated })
             }
         }
     }

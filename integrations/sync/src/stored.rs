@@ -62,9 +62,16 @@ pub(crate) struct Meta {
 
 impl Stored {
     pub async fn read(client: &Client) -> Result<Self, Error> {
-        let users = read_users(client).await?;
-        let groups = read_groups(client, &users).await?;
-        Ok(Self { users, groups, denied: read_denied(client).await? })
+        let mut stored = Self { users: read_users(client).await?, ..Self::default() };
+        stored.read_groups(client).await?;
+        Ok(stored)
+    }
+
+    /// Adds the groups to the users.
+    pub async fn read_groups(&mut self, client: &Client) -> Result<(), Error> {
+        self.groups = read_groups(client, &self.users).await?;
+        self.denied = read_denied(client).await?;
+        Ok(())
     }
 }
 
@@ -102,6 +109,13 @@ pub(crate) async fn read_users(client: &Client) -> Result<Vec<StoredUser>, Error
 /// Reads the IDs of the groups whose members a policy may take access from.
 pub(crate) async fn read_denied(client: &Client) -> Result<BTreeSet<Id>, Error> {
     client.get("Sync/denied-groups").await
+}
+
+/// Finds one of the `Users` or `Groups` by its `externalId`.
+pub(crate) async fn find(client: &Client, kind: &str, external_id: &Value) -> Result<Option<Revision>, Error> {
+    let filter = String::from_iter(form_urlencoded::byte_serialize(format!("externalId eq {external_id}").as_bytes()));
+    let mut page: Page<Revision> = client.get(&format!("{kind}?attributes=meta&filter={filter}")).await?;
+    Ok(page.resources.pop())
 }
 
 /// The index of a user among users that are ordered by ID.

@@ -61,6 +61,27 @@ fn openldap_faults_remove_nobody() {
 
 #[test]
 #[ignore = "interop"]
+fn openldap_faults_and_holds_delay_no_deleted_user() {
+    const NAME: &str = "sync::ldap::openldap_faults_and_holds_delay_no_deleted_user";
+    let Some(office) = Office::start(NAME, "slapd") else { return };
+    let no_groups = SETTINGS.replace("group_base = 'ou=staff", "group_base = 'ou=typo");
+    let no_users = SETTINGS.replace("user_base = 'ou=staff", "user_base = 'ou=typo");
+    let filtered = format!("{SETTINGS}user_filter = '(!(cn=dan))'");
+    let narrowed = SETTINGS.replace("\nbase = '", "\nbase = 'ou=staff,");
+    office.assert_refused(&format!("{SETTINGS}attributes.id = 'cn'"), HELD, "mapping changed");
+    office.change("move cn=cat,ou=staff cn=cat ou=other");
+    for (name, settings, exit_code) in
+        [("hal", no_groups, FAILED), ("gus", no_users, FAILED), ("fay", filtered, HELD), ("eve", narrowed, HELD)]
+    {
+        office.change(&format!("as_admin ldapdelete cn={name},ou=staff,$base"));
+        office.sync(&settings, exit_code);
+        assert_eq!([name, "cat", "dan"].map(|name| office.user(name)["active"] == true), [false, true, true], "{name}");
+        assert_eq!(office.member_count("sales"), 1);
+    }
+}
+
+#[test]
+#[ignore = "interop"]
 fn openldap_keeps_identities_and_cuts_a_leaver() {
     const NAME: &str = "sync::ldap::openldap_keeps_identities_and_cuts_a_leaver";
     let Some(mut office) = Office::start(NAME, "slapd") else { return };
@@ -87,6 +108,10 @@ fn samba_keeps_identities_and_cuts_a_leaver() {
     office.sync(SETTINGS, APPLIED);
     assert_eq!(office.member_count("large"), 1_010);
     assert_eq!(office.user("bob")["active"], false);
+
+    office.change("as_admin ldapdelete cn=hal,ou=staff,$base");
+    office.sync(&format!("{SETTINGS}user_filter = '(!(cn=gus))'"), HELD);
+    assert_eq!(["hal", "gus"].map(|name| office.user(name)["active"] == true), [false, true]);
 }
 
 #[test]

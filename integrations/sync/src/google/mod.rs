@@ -7,7 +7,7 @@ mod groups;
 mod key;
 mod settings;
 #[cfg(test)]
-mod stand_in;
+pub(crate) mod stand_in;
 #[cfg(test)]
 mod tests;
 mod users;

@@ -24,19 +24,19 @@ use super::Settings;
 const PAGE_ITEMS: usize = 2;
 const TOKEN: &str = "ya29.stand-in";
 
-pub(super) type Reply = (StatusCode, Json<Value>);
+pub(crate) type Reply = (StatusCode, Json<Value>);
 /// Resources by the path of their list, such as `groups/ID/members`.
-pub(super) type Lists = BTreeMap<String, Vec<Value>>;
+pub(crate) type Lists = BTreeMap<String, Vec<Value>>;
 type Hook = Box<dyn FnMut(&str, &mut Lists) -> Option<Reply> + Send>;
 type Parameters = BTreeMap<String, String>;
 
-pub(super) struct StandIn {
+pub(crate) struct StandIn {
     pub workspace: Arc<Mutex<Workspace>>,
     dir: tempfile::TempDir,
     url: String,
 }
 
-pub(super) struct Workspace {
+pub(crate) struct Workspace {
     pub lists: Lists,
     pub delegated_scopes: Vec<String>,
     public_key: Vec<u8>,
@@ -81,11 +81,11 @@ impl StandIn {
     }
 }
 
-pub(super) fn reply(status: u16, body: Value) -> Reply {
+pub(crate) fn reply(status: u16, body: Value) -> Reply {
     (StatusCode::from_u16(status).unwrap(), Json(body))
 }
 
-pub(super) fn error(status: u16, reason: &str) -> Reply {
+pub(crate) fn error(status: u16, reason: &str) -> Reply {
     let errors = json!([{"domain": "global", "reason": reason, "message": reason}]);
     reply(status, json!({"error": {"code": status, "message": reason, "errors": errors}}))
 }

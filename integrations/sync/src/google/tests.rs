@@ -127,6 +127,13 @@ async fn a_listing_that_breaks_off_says_why_and_keeps_its_suspensions() {
 }
 
 #[tokio::test]
+async fn a_malformed_account_can_still_be_suspended() {
+    let google = workspace().await;
+    google.workspace.lock().lists.get_mut("users").unwrap()[1]["orgUnitPath"] = Value::Null;
+    assert!(incomplete(&google.settings(""), "bob@a.test").await.leaver_ids().contains("bob"));
+}
+
+#[tokio::test]
 async fn an_unreadable_status_enables_nobody_and_hides_no_suspension() {
     let google = workspace().await;
     google.workspace.lock().lists.get_mut("users").unwrap()[0]["suspended"] = Value::Null;

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::settings::unit_prefix;
 use super::{Api, Error, Settings};
+use crate::deleted::Accounts;
 use crate::listing::{Listing, User};
 
 const FIELDS: [&str; 8] =
@@ -33,12 +34,6 @@ struct Account {
     is_guest_user: bool,
 }
 
-impl Account {
-    fn is_active(&self) -> bool {
-        !self.suspended && !self.archived
-    }
-}
-
 pub(super) async fn list(api: &Api, settings: &Settings, listing: &mut Listing) -> Result<Index, Error> {
     let fields = requested_fields(settings);
     let projection = if fields.contains("customSchemas") { "full" } else { "basic" };
@@ -46,9 +41,16 @@ pub(super) async fn list(api: &Api, settings: &Settings, listing: &mut Listing) 
     let mut pages = api.pages(&[], "users", &fields, &query);
     let mut index = Index::default();
     let mut empty_units = settings.org_units.clone();
+    let mut accounts = Accounts::default();
     let mut malformed = None;
     while let Some(page) = api.next_page::<Value>(&mut pages).await? {
         for resource in &page {
+            // This holds for accounts that are not selected, repeated or malformed, too.
+            let id = resource["id"].as_str().map(str::to_owned);
+            if resource["suspended"] == true || resource["archived"] == true {
+                listing.disabled.extend(id.clone());
+            }
+            accounts.add(id, resource["primaryEmail"].as_str().unwrap_or_default());
             let account = match Account::deserialize(resource) {
                 Ok(account) => account,
                 // Suspensions of the remaining users must still take effect.
@@ -61,10 +63,6 @@ pub(super) async fn list(api: &Api, settings: &Settings, listing: &mut Listing) 
             let contains_user = |prefix: &String| unit.starts_with(prefix.as_str());
             let is_selected = !account.is_guest_user && settings.org_units.iter().any(contains_user);
             if !is_selected || index.by_id.contains_key(&account.id) {
-                // A leaver may have been moved as well, or suspended since the first pass.
-                if !account.is_active() {
-                    listing.disabled.push(account.id);
-                }
                 continue;
             }
             empty_units.retain(|prefix| !contains_user(prefix));
@@ -74,6 +72,7 @@ pub(super) async fn list(api: &Api, settings: &Settings, listing: &mut Listing) 
             listing.users.push(user(account, resource, settings));
         }
     }
+    listing.find_deleted(&accounts);
     listing.warnings.extend(empty_units.iter().map(|unit| format!("`org_units`: no user is in `{unit}`")));
     malformed.map_or(Ok(index), Err)
 }
@@ -87,7 +86,7 @@ fn requested_fields(settings: &Settings) -> String {
 fn user(account: Account, resource: &Value, settings: &Settings) -> User {
     let mapped = settings.attributes.iter().filter_map(|(path, field)| Some((path.clone(), text(resource, field)?)));
     User {
-        active: account.is_active(),
+        active: !account.suspended && !account.archived,
         id: account.id,
         user_name: account.primary_email,
         display_name: text(resource, "name.fullName").unwrap_or_default(),

@@ -56,7 +56,7 @@ impl Connection {
             return Err(Error::Bind { dn: settings.bind_dn.clone(), result: Box::new(result) });
         }
         let mut connection = Self { ldap, timeout: settings.timeout(), root: Entry::default() };
-        let attributes = ["supportedCapabilities", "currentTime", "isSynchronized"].map(String::from);
+        let attributes = ["supportedCapabilities", "currentTime", "isSynchronized", "namingContexts"].map(String::from);
         if let Some(root) = connection.entry("", &attributes).await? {
             connection.root = root;
         }

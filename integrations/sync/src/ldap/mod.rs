@@ -20,6 +20,7 @@ use std::time::Duration;
 pub use error::Error;
 pub use settings::Settings;
 
+use crate::deleted::Accounts;
 use crate::listing::{Group, Listing};
 use account::State;
 use connection::Connection;
@@ -31,7 +32,7 @@ const RENAME_GRACE: Duration = Duration::from_secs(1);
 
 /// Reads the directory into `listing`, from the first server that is available.
 ///
-/// **Errors:** the listing is incomplete, and only its disabled accounts count.
+/// **Errors:** the listing is incomplete, and only its disabled and deleted accounts count.
 pub async fn list(settings: &Settings, listing: &mut Listing) -> Result<(), Error> {
     let (last, preferred) =
         settings.urls().split_last().ok_or_else(|| settings::invalid("url", "must name a server"))?;
@@ -58,7 +59,7 @@ async fn list_from(url: &str, settings: &Settings, listing: &mut Listing) -> Res
 }
 
 async fn read(connection: &mut Connection, schema: &Schema<'_>, listing: &mut Listing) -> Result<(), Error> {
-    // Of an earlier attempt, only the disabled accounts count.
+    // Of an earlier attempt, only the leavers count.
     listing.disabled.extend(listing.users.drain(..).filter(|user| !user.active).map(|user| user.id));
     listing.groups.clear();
     // A search of its own finds leavers who were moved out of the selection, or who lie beyond a size limit.
@@ -74,7 +75,16 @@ async fn read(connection: &mut Connection, schema: &Schema<'_>, listing: &mut Li
         return disabled;
     }
     let mut members = Members::default();
-    read_users(connection, schema, &mut members, listing).await?;
+    let users = read_users(connection, schema, &mut members, listing).await;
+    // `user_base` may have been deleted together with its users.
+    if !matches!(users, Err(Error::Interrupted(_))) && listing.lacks_users() {
+        match read_accounts(connection, schema).await {
+            Ok(accounts) => listing.find_deleted(&accounts),
+            Err(error @ Error::Interrupted(_)) => return Err(error),
+            Err(error) => listing.warnings.push(format!("cannot check whether absent users were deleted: {error}")),
+        }
+    }
+    users?;
     listing.finish_users();
     if let Err(error) = disabled {
         listing.warnings.push(format!("cannot list disabled accounts outside the selection: {error}"));
@@ -118,6 +128,17 @@ async fn read_users(
         ));
     }
     Ok(())
+}
+
+async fn read_accounts(connection: &mut Connection, schema: &Schema<'_>) -> Result<Accounts, Error> {
+    let mut accounts = Accounts::default();
+    connection
+        .search(&schema.all_accounts(), |entry| {
+            accounts.add(schema.id(&entry), &schema.user_name(&entry));
+            Ok(())
+        })
+        .await?;
+    Ok(accounts)
 }
 
 async fn read_groups(

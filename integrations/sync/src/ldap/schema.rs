@@ -64,6 +64,8 @@ pub(super) struct Schema<'a> {
     settings: &'a Settings,
     dialect: &'static Dialect,
     pub is_active_directory: bool,
+    /// The top of the tree that contains `base`.
+    naming_context: String,
     id: &'a str,
     user_name: &'a str,
     display_name: &'a str,
@@ -89,9 +91,11 @@ impl<'a> Schema<'a> {
             };
             (path, settings.attribute(path, default))
         });
+        let contexts = root.texts("namingContexts").filter(|context| dn::is_within(&settings.base, context));
         Self {
             settings,
             dialect,
+            naming_context: contexts.min_by_key(|context| context.len()).unwrap_or(&settings.base).to_owned(),
             is_active_directory,
             id: settings.attribute("id", dialect.id),
             user_name: settings.attribute("user_name", dialect.user_name),
@@ -118,6 +122,13 @@ impl<'a> Schema<'a> {
             format!("(|({}=*))", account::ATTRIBUTES.join("=*)("))
         };
         self.query(&self.settings.base, self.dialect.users, &filter, &account::ATTRIBUTES)
+    }
+
+    /// All accounts, even outside `base`: it may have been narrowed, or they may have been moved.
+    pub fn all_accounts(&self) -> Query {
+        let mut attributes = vec![self.user_name];
+        attributes.extend_from_slice(self.dialect.user_references);
+        self.query(&self.naming_context, self.dialect.users, "", &attributes)
     }
 
     /// All groups with their members, because a selected group may contain any other.
@@ -159,9 +170,14 @@ impl<'a> Schema<'a> {
             attributes.extend(entry.texts(attribute).take(count).map(|value| (path.to_owned(), value.to_owned())));
         }
         attributes.shrink_to_fit();
-        let user_name = entry.text(self.user_name).map(str::to_owned).or_else(|| self.implicit_principal_name(entry));
         let display_name = entry.text(self.display_name).unwrap_or_default().to_owned();
-        Some(User { id: self.id(entry)?, user_name: user_name.unwrap_or_default(), display_name, active, attributes })
+        Some(User { id: self.id(entry)?, user_name: self.user_name(entry), display_name, active, attributes })
+    }
+
+    /// Empty if the account has none.
+    pub fn user_name(&self, entry: &Entry) -> String {
+        let name = entry.text(self.user_name).map(str::to_owned);
+        name.or_else(|| self.implicit_principal_name(entry)).unwrap_or_default()
     }
 
     pub fn state(&self, entry: &Entry) -> State {

@@ -101,6 +101,16 @@ fn groups_keep_their_own_ids_when_users_have_a_mapped_one() {
 }
 
 #[test]
+fn deleted_users_are_looked_for_in_the_whole_tree_without_the_filter() {
+    let settings = settings(&format!("{SETTINGS}user_filter = '(cn=ann)'")).unwrap();
+    for (contexts, base) in [("o=other|DC=Test|", "DC=Test"), ("", "dc=a,dc=test")] {
+        let query = Schema::new(&settings, &entry("", &[&format!("namingContexts: {contexts}")]), NOW_S).all_accounts();
+        assert_eq!(query.base, base);
+        assert!(!query.filter.contains("ann") && ldap3::parse_filter(&query.filter).is_ok(), "{}", query.filter);
+    }
+}
+
+#[test]
 fn built_in_filters_are_valid() {
     let settings = settings(&format!("{SETTINGS}user_filter = '''\n(|\n  (cn=Zoë)\n  (cn=b))'''")).unwrap();
     for root in [domain_controller(), Entry::default()] {

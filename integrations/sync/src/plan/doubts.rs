@@ -68,6 +68,6 @@ impl Doubts {
     }
 }
 
-pub(super) fn is_mass_removal(gone: usize, total: usize) -> bool {
+pub(crate) fn is_mass_removal(gone: usize, total: usize) -> bool {
     gone > REMOVALS_MAX && gone * 100 > total * REMOVALS_PERCENT_MAX
 }

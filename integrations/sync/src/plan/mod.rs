@@ -38,10 +38,10 @@ pub(crate) struct Withheld {
 pub(crate) enum Step {
     Disable,
     FreeUserName,
-    CreateUser,
     FreeGroupName,
     RenameGroup,
     CreateGroup,
+    CreateUser,
     AddDeniedMembers,
     UpdateUser,
     AddMembers,
@@ -53,13 +53,14 @@ pub(crate) enum Step {
 impl Step {
     /// A run may stop anywhere. So users join denied groups first and leave them last, and only then are enabled.
     /// An attribute may permit or deny. Other additions precede removals, so that a move between groups cuts no session.
+    /// Groups get their names before users are created, because only then is it known which of them are denied.
     pub const ORDER: [Self; 12] = [
         Self::Disable,
         Self::FreeUserName,
-        Self::CreateUser,
         Self::FreeGroupName,
         Self::RenameGroup,
         Self::CreateGroup,
+        Self::CreateUser,
         Self::AddDeniedMembers,
         Self::UpdateUser,
         Self::AddMembers,
@@ -91,16 +92,27 @@ impl<'a> Plan<'a> {
         let unnamed: Vec<usize> = (0..groups.len()).filter(|&at| groups[at].naming.name.is_none()).collect();
         let mut plan = Self { users, groups, warnings, withheld: withheld.clone() };
         plan.fail(Step::CreateGroup, &unnamed);
-        // Anybody may have joined it.
-        if plan.groups.iter().any(|group| group.is_incomplete && (group.is_denied || group.stored.is_none())) {
-            plan.fail(Step::UpdateUser, &Vec::from_iter(0..plan.users.len()));
-        }
+        plan.mark_denied(|_| false);
         for group in plan.groups.iter_mut().filter(|group| group.keeps_members(withheld)) {
             for user in group.remove.drain(..) {
                 plan.users[user].is_blocked = true;
             }
         }
         plan
+    }
+
+    /// Adds to the denied groups, by index, and holds back the users who may have to join one.
+    pub fn mark_denied(&mut self, is_denied: impl Fn(usize) -> bool) {
+        for (at, group) in self.groups.iter_mut().enumerate() {
+            group.is_denied |= is_denied(at);
+            if group.is_denied {
+                group.add.iter().for_each(|&user| self.users[user].joins_denied_group = true);
+            }
+        }
+        // Anybody may have joined it.
+        if self.groups.iter().any(|group| group.is_incomplete && (group.is_denied || group.stored.is_none())) {
+            self.fail(Step::UpdateUser, &Vec::from_iter(0..self.users.len()));
+        }
     }
 
     /// Cancels the later changes that are unsafe because a step failed for these users or groups.
@@ -177,6 +189,13 @@ impl<'a> Plan<'a> {
                 is_ready && (!user.is_active() || user.is_quarantined())
             }
         }
+    }
+
+    /// Returns true if a user's creation can enable them too. Their groups then only add access, and this saves a write
+    /// that a busy broker could not refuse.
+    pub fn starts_active(&self, at: usize) -> bool {
+        let user = &self.users[at];
+        user.stored.is_none() && !user.joins_denied_group && self.needs(Step::Enable, at)
     }
 
     /// The changes of some steps in words, with a line for each member.

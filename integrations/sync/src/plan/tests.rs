@@ -7,6 +7,7 @@ use super::doubts::{Effect, Effects};
 use super::guard::{Held, Hold, digest};
 use super::{Plan, Step, Withheld};
 use crate::attributes::Profile;
+use crate::deleted::{Accounts, Expected};
 use crate::listing::{Group, Listing, User};
 use crate::stored::{Revision, Stored, StoredGroup, StoredUser};
 
@@ -100,9 +101,47 @@ fn imported_teams(members: [&[u32]; 4]) -> Stored {
 }
 
 #[test]
-fn a_new_user_is_enabled_after_joining_their_groups() {
-    let expected = ["create user `u1`", "add `u1` to group `staff`", "enable user `u1`"];
-    assert_eq!(changes(&imported(&company(1)), &company(2), &Withheld::default()), expected);
+fn a_new_user_starts_active_unless_a_deny_may_be_missing() {
+    let (stored, listing) = (Stored::default(), teams([&[0], &[], &[1], &[]]));
+    let active = |plan: &Plan<'_>| [0, 1].map(|at| plan.starts_active(at));
+    let mut plan = Plan::new(&stored, &listing, &Withheld::default());
+    assert_eq!(active(&plan), [true, true]);
+    let x = plan.groups.iter().position(|group| group.name() == "x");
+    plan.mark_denied(|at| Some(at) == x);
+    assert_eq!(active(&plan), [true, false]);
+    assert!(plan.needs(Step::Enable, 1));
+    plan.fail(Step::CreateGroup, &[0]);
+    assert_eq!(active(&plan), [false, false]);
+    let withheld = Withheld { activations: true, ..Withheld::default() };
+    assert_eq!(active(&Plan::new(&stored, &listing, &withheld)), [false, false]);
+}
+
+#[test]
+fn a_user_counts_as_deleted_only_if_the_source_is_known_to_be_the_same() {
+    let stored = imported(&company(10));
+    // Only `u0` is selected.
+    for (existing, accepted, deleted) in [
+        (0..10, "scope", 0),
+        (0..1, "scope", 8),
+        (1..2, "scope", 7),
+        (10..20, "scope", 0),
+        (0..6, "other", 3),
+        (0..5, "other", 0),
+        (0..6, "", 0),
+    ] {
+        let mut accounts = Accounts::default();
+        existing.clone().for_each(|n| accounts.add(Some(format!("{n:03}")), ""));
+        accounts.add(None, "U9");
+        let mut listing = Listing { expected: Expected::new(&stored.users, "scope", accepted), ..company(1) };
+        listing.find_deleted(&accounts);
+        assert_eq!(listing.leaver_ids().len(), deleted, "{existing:?} {accepted}");
+        assert_eq!(listing.warnings.len(), usize::from(deleted > 5));
+
+        accounts.add(None, "");
+        listing.deleted.clear();
+        listing.find_deleted(&accounts);
+        assert!(listing.leaver_ids().is_empty(), "an account without ID and name may be anybody's");
+    }
 }
 
 #[test]
@@ -122,7 +161,7 @@ fn users_can_swap_names_and_a_namesake_inherits_nothing() {
     let listing = Listing { users: vec![user("000", "u1"), user("001", "u0"), user("new", "U2")], ..company(2) };
     let stored = applied(&imported(&company(3)), &listing, usize::MAX);
     let users: Vec<_> = stored.users.iter().map(|user| (user.name.as_str(), user.active)).collect();
-    assert_eq!(users, [("u1", true), ("u0", true), ("u2 (former 1-2)", false), ("U2", true)]);
+    assert_eq!(users, [("u1", true), ("u0", true), ("u2 (former 1-3)", false), ("U2", true)]);
     assert_eq!(stored.groups[0].members, [0, 1, 2]);
 }
 
@@ -141,7 +180,7 @@ fn nothing_is_adopted_by_name() {
     stored.users[0].external_id.clear();
     stored.groups[0].external_id.clear();
     let expected =
-        ["create user `u1`", "create group `staff (s)`", "add `u1` to group `staff (s)`", "enable user `u1`"];
+        ["create group `staff (s)`", "create user `u1`", "add `u1` to group `staff (s)`", "enable user `u1`"];
     assert_eq!(changes(&stored, &company(2), &Withheld::default()), expected);
     assert_eq!(Plan::new(&stored, &company(2), &Withheld::default()).warnings.len(), 2);
 }

@@ -18,8 +18,10 @@ pub(crate) struct UserPlan<'a> {
     pub is_blocked: bool,
     /// True if the user could not be added to a denied group.
     pub lacks_deny: bool,
-    /// True if the source says that the account is disabled.
+    /// True if the source says that the account is disabled or deleted.
     pub is_disabled: bool,
+    /// True if the user is to be added to a denied group.
+    pub joins_denied_group: bool,
 }
 
 impl UserPlan<'_> {
@@ -102,7 +104,7 @@ pub(super) fn plan<'a>(
         }
     }
     users.extend(listed.into_values().map(|user| UserPlan { listed: Some(user), ..UserPlan::default() }));
-    let disabled = listing.disabled_ids();
+    let disabled = listing.leaver_ids();
     for user in &mut users {
         let id = user.listed.map(|it| &it.id).or(user.stored.map(|it| &it.external_id));
         user.is_disabled = id.is_some_and(|id| disabled.contains(id.as_str()));

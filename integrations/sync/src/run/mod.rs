@@ -1,5 +1,8 @@
 //! One run: read the cluster, list the source, plan and apply.
 
+#[cfg(test)]
+mod tests;
+
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -11,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::apply::{Leavers, Progress, apply, disable_listed};
 use crate::config::{Config, Source};
+use crate::deleted::Expected;
 use crate::listing::Listing;
 use crate::plan::guard::{self, Held};
 use crate::plan::{Plan, Withheld};
@@ -58,10 +62,13 @@ async fn synchronise(
     progress: &mut Progress,
 ) -> Result<(), Error> {
     // The cluster is read first, so that a user whom a newer run creates cannot seem absent.
-    let mut stored = Stored::read(client).await?;
+    let mut stored = Stored { users: stored::read_users(client).await?, ..Stored::default() };
+    let stored_groups = stored.read_groups(client).await;
+    let scope = config.source.scope();
+    let expected = Expected::new(&stored.users, &scope, &state.scope);
     let leavers = Leavers::default();
     let (sender, mut receiver) = mpsc::channel(1);
-    let mut listing = Listing { on_users: Some(sender), ..Listing::default() };
+    let mut listing = Listing { expected, on_users: Some(sender), ..Listing::default() };
     let list = async {
         let completion = config.source.list(&mut listing).await;
         listing.on_users = None;
@@ -70,21 +77,24 @@ async fn synchronise(
     let disable_early = async {
         let mut next = receiver.recv().await;
         while let Some(disabled) = next {
-            disable_listed(client, &mut stored.users, &disabled, progress).await?;
+            // Whatever fails here is repeated and reported when the listing ends.
+            let mut early = Progress::default();
+            let _ = disable_listed(client, &mut stored.users, &disabled, &mut early).await;
+            progress.changed += early.changed;
             next = tokio::select! {
                 next = receiver.recv() => next,
-                never = keep_disabling(client, config, &leavers) => match never {},
+                never = keep_disabling(client, config, state, &leavers) => match never {},
             };
         }
-        Ok::<(), Error>(())
     };
-    let (completion, disabling) = tokio::join!(list, disable_early);
+    let (completion, ()) = tokio::join!(list, disable_early);
     run.warnings.append(&mut listing.warnings);
     listing.disabled.extend(leavers.lock().iter().cloned());
-    disable_listed(client, &mut stored.users, &listing.disabled_ids(), progress).await?;
-    completion.and(disabling)?;
+    disable_listed(client, &mut stored.users, &listing.leaver_ids(), progress).await?;
+    // Only now may the run end for any other reason.
+    stored_groups?;
+    completion?;
 
-    let scope = config.source.scope();
     let mut plan = Plan::new(&stored, &listing, &Withheld::default());
     run.users = plan.listed_users();
     run.groups = plan.listed_groups();
@@ -99,7 +109,7 @@ async fn synchronise(
             run.pending = hold.pending(&plan).take(LINES_MAX).collect();
             run.pending_count = hold.pending(&plan).count() as u64;
             let Some(withheld) = hold.proceeds_without() else {
-                run.message.push_str(" (all changes wait, except for disabled accounts)");
+                run.message.push_str(" (all changes wait, except for disabled and deleted accounts)");
                 return Ok(());
             };
             plan = Plan::new(&stored, &listing, withheld);
@@ -109,7 +119,7 @@ async fn synchronise(
     }
     tokio::select! {
         result = apply(client, plan, &leavers, progress) => result?,
-        never = keep_disabling(client, config, &leavers) => match never {},
+        never = keep_disabling(client, config, state, &leavers) => match never {},
     }
     match unreadable(&listing) {
         // A held run stays held, so that it can be confirmed. Only an applied run records a new scope.
@@ -127,24 +137,25 @@ pub(crate) fn unreadable(listing: &Listing) -> Option<Error> {
 }
 
 /// Disables leavers every interval, so that they need not wait for slow groups or a large import.
-async fn keep_disabling(client: &Client, config: &Config, leavers: &Leavers) -> Infallible {
+async fn keep_disabling(client: &Client, config: &Config, state: &SyncState, leavers: &Leavers) -> Infallible {
     loop {
         sleep(Duration::from_secs(config.interval_s.into())).await;
-        if let Err(error) = disable_leavers(client, config, leavers).await {
-            tracing::warn!(error = describe(&error), "cannot check for disabled users during a long run");
+        if let Err(error) = disable_leavers(client, config, state, leavers).await {
+            tracing::warn!(error = describe(&error), "cannot check for leavers during a long run");
         }
     }
 }
 
-async fn disable_leavers(client: &Client, config: &Config, leavers: &Leavers) -> Result<(), Error> {
+async fn disable_leavers(client: &Client, config: &Config, state: &SyncState, leavers: &Leavers) -> Result<(), Error> {
     let mut users = stored::read_users(client).await?;
     let (sender, mut receiver) = mpsc::channel(1);
-    let mut listing = Listing { on_users: Some(sender), ..Listing::default() };
+    let expected = Expected::new(&users, &config.source.scope(), &state.scope);
+    let mut listing = Listing { expected, on_users: Some(sender), ..Listing::default() };
     let completion = tokio::select! {
         completion = config.source.list(&mut listing) => completion,
         _ = receiver.recv() => Ok(()),
     };
-    let disabled = listing.disabled_ids();
+    let disabled = listing.leaver_ids();
     leavers.lock().extend(disabled.iter().cloned());
     // The next run repeats and reports any rejected change.
     disable_listed(client, &mut users, &disabled, &mut Progress::default()).await?;
