@@ -1,6 +1,6 @@
 """Measures `selvedge directory sync` between OpenLDAP and one broker.
 
-Exits with 1 if a run without changes writes to the replicated log or needs 256 MiB.
+Exits with 1 if the first run takes over a minute for 50,000 users, or if a run without changes writes to the replicated log or needs 256 MiB.
 """
 
 import argparse
@@ -19,13 +19,15 @@ from pathlib import Path
 BASE = "dc=test,dc=example"
 TEAM_USERS = 100
 MEMORY_MIB_MAX = 256
+FIRST_RUN_S_MAX = 60
+USERS = 50_000
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("selvedge", type=os.path.abspath)
     parser.add_argument("slapd", type=os.path.abspath, help="the output of `scripts/tool slapd`")
-    parser.add_argument("--users", type=int, default=50_000)
+    parser.add_argument("--users", type=int, default=USERS)
     args = parser.parse_args()
     for name in [name for name in os.environ if name.startswith("SELVEDGE_")]:
         del os.environ[name]
@@ -36,10 +38,12 @@ def main():
         cluster = start_broker(servers, args.selvedge, ops)
         source = start_slapd(servers, args.slapd, args.users)
         Path("sync.toml").write_text(cluster + source)
-        measure("first run", args, ops)
+        first_s = measure("first run", args, ops)["wall_s"]
         runs = [measure("unchanged", args, ops) for _ in range(3)]
     worst = {name: max(run[name] for run in runs) for name in runs[0]}
-    print("RESULT", json.dumps({"users": args.users, "cores": os.cpu_count(), **worst}))
+    print("RESULT", json.dumps({"users": args.users, "cores": os.cpu_count(), "sync_first_s": first_s, **worst}))
+    if first_s > FIRST_RUN_S_MAX * max(1, args.users / USERS):
+        sys.exit("the first run missed its target")
     if worst["log_writes"] or worst["changed"] or worst["peak_mib"] >= MEMORY_MIB_MAX:
         sys.exit("a run without changes missed its target")
 

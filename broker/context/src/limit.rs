@@ -63,7 +63,8 @@ impl Who {
     fn rate(self) -> (f64, f64) {
         match self {
             Self::Token(_) => (100.0, 400.0),
-            Self::Directory(_) => (200.0, 5_000.0),
+            // Enough to import 50,000 users in a minute. Admission control sheds their creation if a broker is busy.
+            Self::Directory(_) => (2_000.0, 5_000.0),
             Self::Failures(_) | Self::FailedJoins(_) => (2.0, 60.0),
             Self::Reserve(_) => (20.0, 200.0),
             Self::Interactive(_) => (1.0, 30.0),
