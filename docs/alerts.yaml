@@ -135,6 +135,23 @@ groups:
           summary: "applications that no connector reaches: {{ $value }}"
           runbook: runbooks/SE0425.md
 
+  - name: selvedge-directories
+    rules:
+      - alert: SelvedgeDirectoryRequestsFailed
+        expr: max by (job, directory) (selvedge_directory_failed_requests) > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "failed SCIM requests of directory {{ $labels.directory }}: {{ $value }}; leavers may keep their access"
+          runbook: runbooks/SE0430.md
+      - alert: SelvedgeDirectorySilent
+        expr: min by (job, directory) (selvedge_directory_silent) > 0
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "directory {{ $labels.directory }} has been silent for longer than its limit"
+          runbook: runbooks/SE0430.md
+
   - name: selvedge-disk
     rules:
       - alert: SelvedgeDiskFills

@@ -554,3 +554,31 @@ tests:
             exp_annotations:
               summary: "applications that no connector reaches: 2"
               runbook: runbooks/SE0425.md
+  - name: SelvedgeDirectoryRequestsFailed
+    interval: 15s
+    input_series:
+      - series: 'selvedge_directory_failed_requests{job="selvedge",instance="b1:9443",directory="okta"}'
+        values: 0x4 2x30
+    alert_rule_test:
+      - {alertname: SelvedgeDirectoryRequestsFailed, eval_time: 6m, exp_alerts: []}
+      - alertname: SelvedgeDirectoryRequestsFailed
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {job: "selvedge", directory: "okta", severity: "ticket"}
+            exp_annotations:
+              summary: "failed SCIM requests of directory okta: 2; leavers may keep their access"
+              runbook: runbooks/SE0430.md
+  - name: SelvedgeDirectorySilent
+    interval: 15s
+    input_series:
+      - series: 'selvedge_directory_silent{job="selvedge",instance="b1:9443",directory="okta"}'
+        values: 0x4 1x20
+    alert_rule_test:
+      - {alertname: SelvedgeDirectorySilent, eval_time: 2m, exp_alerts: []}
+      - alertname: SelvedgeDirectorySilent
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {job: "selvedge", directory: "okta", severity: "ticket"}
+            exp_annotations:
+              summary: "directory okta has been silent for longer than its limit"
+              runbook: runbooks/SE0430.md

@@ -33,6 +33,8 @@ const QUESTION_TIMEOUT: Duration = Duration::from_secs(150);
 const ENFORCED_WAIT: Duration = Duration::from_secs(120);
 /// How long to retry a change while there is no leader or its outcome is unknown.
 const CHANGE_DEADLINE: Duration = Duration::from_secs(20);
+/// How long to go on once a broker holds a shut-out: enough for an election, and other leavers may be waiting.
+const HELD_DEADLINE: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(500);
 const READ_HEADER: &str = "selvedge-read";
 const POSITION_HEADER: &str = "selvedge-position";
@@ -350,7 +352,8 @@ impl Client {
     ) -> Result<T, Error> {
         let body = &serde_json::to_value(body).map_err(Error::Request)?;
         let key = uuid::Uuid::now_v7().to_string();
-        let deadline = Instant::now() + CHANGE_DEADLINE;
+        let mut deadline = Instant::now() + CHANGE_DEADLINE;
+        let mut held = None;
         let is_dry_run = body["dry_run"] == true;
         let mut unknown = false;
         let mut throttle = Throttle::new();
@@ -363,6 +366,12 @@ impl Client {
                     url.query_pairs_mut().extend_pairs(query);
                 }
                 match self.change_at(endpoint, &method, url, body, wait, &key, &mut throttle).await {
+                    // Another broker may have a quorum.
+                    Attempt::Answered(Err(error)) if error.has_code("held") => {
+                        deadline = deadline.min(Instant::now() + HELD_DEADLINE);
+                        reached = true;
+                        held = Some(error);
+                    }
                     Attempt::Answered(answer) => {
                         let answer = serde_json::from_value(answer?);
                         return answer.map_err(|error| Error::Answer(shown(endpoint), error.to_string()));
@@ -382,7 +391,7 @@ impl Client {
             let retry_after = throttle.take_wait();
             let pause = retry_after.unwrap_or(PAUSE);
             if !(reached || unknown) || Instant::now() + pause > deadline {
-                return Err(if unknown { Error::Unknown(tried) } else { Error::Unreachable(tried) });
+                return Err(held.unwrap_or(if unknown { Error::Unknown(tried) } else { Error::Unreachable(tried) }));
             }
             if retry_after.is_some() {
                 announce_retry();
@@ -450,6 +459,7 @@ impl Client {
         let status = response.status();
         if !status.is_success() {
             return match refusal(response).await {
+                held if held.has_code("held") => Attempt::Answered(Err(held)),
                 Error::Refused { status: 429 | 503, detail, .. } => Attempt::NotDone(detail),
                 Error::Refused { status: 500.., detail, .. } => Attempt::Unknown(detail),
                 refused => Attempt::Answered(Err(refused)),

@@ -89,13 +89,17 @@ impl Affected {
 
     /// Returns true if access to these applications may have changed. A change of any identity counts.
     pub(crate) fn concerns(&self, state: &State, applications: &BTreeSet<Id>) -> bool {
+        self.goes_beyond_edits() || (!self.edits.is_empty() && self.edits.concern(state, applications))
+    }
+
+    /// Returns true if no session is affected.
+    pub(crate) fn is_empty(&self) -> bool {
+        !self.goes_beyond_edits() && self.edits.is_empty()
+    }
+
+    fn goes_beyond_edits(&self) -> bool {
         let has_identities = !(self.principals.is_empty() && self.identities.is_empty() && self.renamed.is_empty());
-        self.all
-            || self.revokes
-            || self.replaces_claim
-            || !self.relocated.is_empty()
-            || has_identities
-            || (!self.edits.is_empty() && self.edits.concern(state, applications))
+        self.all || self.revokes || self.replaces_claim || !self.relocated.is_empty() || has_identities
     }
 
     /// Whoever takes a name inherits restrictions, and passes them on to their own heirs.

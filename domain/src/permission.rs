@@ -59,6 +59,11 @@ impl AdminRole {
         }
     }
 
+    /// Returns true if the role has every permission of another.
+    pub(crate) fn includes(self, other: Self) -> bool {
+        other.permissions().iter().all(|permission| self.permits(*permission))
+    }
+
     /// Returns true if the role includes a permission.
     pub fn permits(self, permission: Permission) -> bool {
         self.permissions().contains(&permission)

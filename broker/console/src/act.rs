@@ -158,6 +158,9 @@ pub(super) async fn act(visitor: Visitor, Form(sent): Form<Sent>) -> Response {
         "forget-sync" if is_id(&subject) => {
             change(&visitor, "DELETE", &format!("/api/v1/directories/{subject}/sync"), &()).await
         }
+        "disconnect-directory" | "dismiss-failures" | "limit-silence" => {
+            crate::directories::act(&visitor, &action, &subject).await
+        }
         "resend-rejected" => crate::receivers::clear(&visitor, "resend", subject).await,
         "dismiss-rejected" => crate::receivers::clear(&visitor, "dismiss", subject).await,
         "test-receiver" => return trials::receiver(&visitor, &subject).await.unwrap_or_else(Refused::page),

@@ -1,4 +1,4 @@
-//! Directories: what they pushed last, what was rejected, and who left.
+//! Directories: what they pushed last, what failed, and who left.
 
 use std::sync::Arc;
 
@@ -9,12 +9,13 @@ use axum::response::Response;
 use futures::future::join_all;
 use selvedge_api::access::{DirectoryList, DirectoryView};
 use selvedge_api::audit::{AuditLine, FoundList};
+use selvedge_api::provisioning::{DismissFailures, ProvisioningStatus, SilenceLimit};
 use selvedge_api::record::AdminChange;
 use selvedge_broker_web::Context;
 use selvedge_broker_web::ask::Refused;
 use selvedge_domain::words::span;
 
-use super::act::Act;
+use super::act::{Act, Acts, change, is_id};
 use super::attention::DAY_MS;
 use super::audit::admin_changes;
 use super::directory_sync::LastRun;
@@ -25,7 +26,9 @@ use super::visitor::{RefusalPage as _, Visitor};
 /// How far back to look.
 const DAYS: u64 = 7;
 const LEAVERS_SHOWN: usize = 10;
-const REJECTED_SHOWN: usize = 5;
+/// Further failures are folded away.
+const FAILURES_UNFOLDED: usize = 20;
+pub(super) const PATH: &str = "/console/directories";
 
 #[derive(Template)]
 #[template(path = "console/directories.html")]
@@ -35,28 +38,95 @@ struct Page {
 }
 
 struct Directory {
+    id: String,
     name: String,
     holds: String,
     /// How its users sign in.
     signs_in: String,
     is_local: bool,
+    /// The audit log was searched for leavers.
     is_searched: bool,
+    has_token: bool,
+    /// Its last successful write.
     last: Option<When>,
     sync: Option<LastRun>,
-    rejected: Vec<Rejected>,
+    status: ProvisioningStatus,
+    /// Newest first.
+    failures: Vec<Failure>,
     leavers: Vec<Leaver>,
 }
 
 impl Directory {
-    fn test(&self) -> Act {
-        let back = "/console/directories".to_owned();
-        Act { action: "test-directory", subject: self.name.clone(), label: "Test", warning: "", back }
+    fn act(&self, action: &'static str, subject: String, label: &'static str, warning: &'static str) -> Act {
+        Act { action, subject, label, warning, back: PATH.to_owned() }
+    }
+
+    fn acts(&self) -> Acts {
+        let mut acts = Vec::new();
+        if !self.signs_in.is_empty() {
+            acts.push(self.act("test-directory", self.name.clone(), "Test", ""));
+        }
+        if self.has_token {
+            let limits = [
+                (
+                    86_400,
+                    "Alert after a day of silence",
+                    "Reports this directory if it sends no successful request for a day.",
+                ),
+                (
+                    604_800,
+                    "Alert after a week of silence",
+                    "Reports this directory if it sends no successful request for a week.",
+                ),
+                (0, "Stop alerting on silence", "You are no longer told when this directory stops sending requests."),
+            ];
+            for (limit_s, label, warning) in limits {
+                if limit_s != self.status.silence_limit_s.unwrap_or(0) {
+                    acts.push(self.act("limit-silence", format!("{} {limit_s}", self.id), label, warning));
+                }
+            }
+            let warning = "Revokes its SCIM token. Its users keep their access, and nothing reports leavers any more.";
+            acts.push(self.act("disconnect-directory", self.id.clone(), "Disconnect", warning));
+        }
+        Acts::new(acts)
+    }
+
+    /// Dismisses only the failures that the visitor has seen.
+    fn dismiss(&self) -> Option<Act> {
+        let upto_ms = self.status.last_failure.as_ref().filter(|_| self.has_failures())?.at_ms;
+        let warning = "These changes are not repeated. Check that every leaver among them is disabled.";
+        Some(self.act("dismiss-failures", format!("{} {upto_ms}", self.id), "Dismiss failures", warning))
+    }
+
+    fn has_failures(&self) -> bool {
+        !self.failures.is_empty() || self.status.overflowed
+    }
+
+    fn failures(&self) -> (&[Failure], &[Failure]) {
+        self.failures.split_at(self.failures.len().min(FAILURES_UNFOLDED))
+    }
+
+    fn silence_limit(&self) -> Option<String> {
+        self.status.silence_limit_s.map(|limit_s| span(u64::from(limit_s) * 1_000))
+    }
+
+    /// What is wrong, as the page's title.
+    fn problem(&self) -> Option<String> {
+        let name = &self.name;
+        if let Some(problem) = self.sync.as_ref().and_then(LastRun::problem) {
+            Some(format!("The sync of {name} {problem}"))
+        } else if self.has_failures() {
+            Some(format!("Some SCIM requests from {name} failed"))
+        } else {
+            self.status.silent.then(|| format!("No SCIM requests are arriving from {name}"))
+        }
     }
 }
 
-/// An operation that was not accepted.
-struct Rejected {
-    what: String,
+/// A request that has neither been repeated successfully nor dismissed.
+struct Failure {
+    request: String,
+    reason: String,
     when: When,
 }
 
@@ -86,21 +156,15 @@ pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) 
             Err(refused) => return refused.page(),
         }
     }
-    let rejected: usize = directories.iter().map(|directory| directory.rejected.len()).sum();
-    let title = match (&directories[..], rejected) {
-        ([], _) => "No directories connected".to_owned(),
-        (all, 0) if all.iter().any(|it| !it.is_searched) => "Recent SCIM updates could not be checked".to_owned(),
-        (_, 0) => "Directories are up to date".to_owned(),
-        _ => "Some SCIM updates were rejected".to_owned(),
+    directories.sort_by_key(|directory| directory.problem().is_none());
+    let title = match directories.first() {
+        Some(first) => first.problem().unwrap_or_else(|| "No directory reports a problem".to_owned()),
+        None => "No directories connected".to_owned(),
     };
-    directories.sort_by_key(|it| it.sync.as_ref().and_then(LastRun::problem).is_none());
-    let sync_problem = |it: &Directory| Some(format!("The sync of {} {}", it.name, it.sync.as_ref()?.problem()?));
-    let title = directories.iter().find_map(sync_problem).unwrap_or(title);
-    let frame =
-        Frame::new(&visitor, "/console/directories", title, "selvedge audit query --kind admin.change --since 7d")
-            .managing_action("/console/edit?kind=Directory&guide=OpenID+Connect", "Add an identity provider")
-            .without(missing)
-            .live();
+    let frame = Frame::new(&visitor, PATH, title, "selvedge directory list")
+        .managing_action("/console/edit?kind=Directory&guide=OpenID+Connect", "Add an identity provider")
+        .without(missing)
+        .live();
     show(StatusCode::OK, &Page { frame, directories })
 }
 
@@ -117,10 +181,11 @@ async fn directory(visitor: &Visitor, row: &DirectoryView, now_ms: u64) -> Resul
     own.retain(|(_, record)| record.actor == actor);
     own.sort_by_key(|(line, _)| std::cmp::Reverse(line.time_ms));
     let when = |line: &AuditLine| When::new(line.time_ms, now_ms);
-    let rejected = own.iter().filter(|(_, record)| record.outcome != "done");
-    let rejected = rejected.take(REJECTED_SHOWN).map(|(line, record)| {
-        let outcome = record.outcome.replace('_', " ");
-        Rejected { what: format!("{} {}: {outcome}", record.action, plain(&record.target)), when: when(line) }
+    let status = row.provisioning.clone().unwrap_or_default();
+    let failures = status.failures.iter().rev().map(|failure| Failure {
+        request: plain(&failure.request),
+        reason: format!("{}: {}", failure.status, plain(&failure.reason)),
+        when: When::new(failure.at_ms, now_ms),
     });
     let left = own.iter().filter_map(|(line, record)| Some((*line, leaver(record)?)));
     let leavers = left.take(LEAVERS_SHOWN).map(|(line, (id, name))| async move {
@@ -128,17 +193,38 @@ async fn directory(visitor: &Visitor, row: &DirectoryView, now_ms: u64) -> Resul
     });
     let holds = [(row.users, "user"), (row.groups, "group")];
     let directory = Directory {
+        id: row.id.clone(),
         name: row.name.clone(),
         holds: holds.map(|(number, what)| count(number, what)).join(", "),
         signs_in: row.issuer.clone().unwrap_or_default(),
         is_local: row.local,
         is_searched,
-        last: own.first().map(|(line, _)| when(line)),
+        has_token: row.has_token,
+        last: status.last_write_ms.map(|at_ms| When::new(at_ms, now_ms)),
         sync: LastRun::of(visitor, row, now_ms),
-        rejected: rejected.collect(),
+        failures: failures.collect(),
+        status,
         leavers: join_all(leavers).await,
     };
     Ok((directory, done.missing))
+}
+
+/// Does what one of the page's buttons says. `subject` is the directory's ID and, after a space, the button's number.
+pub(super) async fn act(visitor: &Visitor, action: &str, subject: &str) -> Result<(), Refused> {
+    let invalid = || Refused { status: StatusCode::BAD_REQUEST, why: "Go back and try again.".to_owned() };
+    let (id, number) = subject.split_once(' ').unwrap_or((subject, ""));
+    let path = |part: &str| is_id(id).then(|| format!("/api/v1/directories/{id}/{part}")).ok_or_else(invalid);
+    match action {
+        "dismiss-failures" => {
+            let upto_ms = Some(number.parse().map_err(|_| invalid())?);
+            change(visitor, "POST", &path("dismiss")?, &DismissFailures { upto_ms }).await
+        }
+        "limit-silence" => {
+            let limit_s = number.parse().map_err(|_| invalid())?;
+            change(visitor, "PUT", &path("silence-limit")?, &SilenceLimit { limit_s }).await
+        }
+        _ => change(visitor, "DELETE", &path("token")?, &()).await,
+    }
 }
 
 /// ID and name of a user whom a record says was disabled or deleted.

@@ -9,9 +9,7 @@ use axum::Extension;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect, Response};
-use futures::future::join_all;
-use selvedge_api::access::{DirectoryList, TokenList};
-use selvedge_api::audit::FoundList;
+use selvedge_api::access::{DirectoryList, DirectoryView, TokenList};
 use selvedge_api::config::RevisionList;
 use selvedge_api::end_dates::EndDateList;
 use selvedge_api::enrolment::KeyList;
@@ -29,9 +27,8 @@ use selvedge_domain::words::span;
 use tokio::sync::{Mutex, OnceCell};
 
 use super::attention::{self, DAY_MS, Need};
-use super::audit::admin_changes;
 use super::chart::Charts;
-use super::frame::{Frame, When, count, link, sentence, show};
+use super::frame::{Frame, When, count, sentence, show};
 use super::live::{Refresh, pause_after};
 use super::map::Map;
 use super::recent::Recent;
@@ -122,7 +119,6 @@ struct Expiring {
 struct Pushing {
     name: String,
     last: Option<When>,
-    is_searched: bool,
 }
 
 pub(super) async fn page(
@@ -192,7 +188,6 @@ async fn common(visitor: &Visitor, [denied, failed, done]: &mut Searches) -> Res
     let askers = if background::is_crowded() { health.given.len() as u32 } else { 1 };
     let mut troubles = attention::unreachable(visitor, failed, now_ms).await;
     troubles.extend(findings(&health));
-    let may_search = unsearched.is_none();
     troubles.extend(unsearched.map(|refused| Need {
         title: "Recent denials, failures and changes may be missing".to_owned(),
         detail: format!("The audit log was not searched: {}.", refused.why),
@@ -208,7 +203,7 @@ async fn common(visitor: &Visitor, [denied, failed, done]: &mut Searches) -> Res
         changes: recent_changes::list(&revisions, done, now_ms),
         sessions: count(sessions.rows().count(), "session"),
         people: count(people.len(), "user"),
-        directories: pushing(visitor, &directories, done, may_search, now_ms).await,
+        directories: pushing(&directories, now_ms),
         receivers: delivery(&receivers, &health),
         map: Map::new(visitor, &sessions).await,
         missing: [
@@ -258,6 +253,17 @@ fn findings(health: &Answers<Health>) -> Vec<Need> {
             detail: sentence(&finding.next),
             link: match finding.kind.known() {
                 Some(FindingKind::NameUnsettled) => crate::names::PATH.to_owned(),
+                Some(
+                    FindingKind::DirectorySilent
+                    | FindingKind::DirectoryTokenRejected
+                    | FindingKind::DirectoryWritesFailed
+                    | FindingKind::SyncDuplicate
+                    | FindingKind::SyncFailing
+                    | FindingKind::SyncHeld
+                    | FindingKind::SyncLate
+                    | FindingKind::SyncWarnings,
+                ) => crate::directories::PATH.to_owned(),
+                Some(FindingKind::ShutOutRefused) => "/console/people".to_owned(),
                 kind => place_of(kind.map_or(About::Cluster, |kind| kind.about())),
             },
             action: "View",
@@ -308,38 +314,12 @@ async fn expiring(visitor: &Visitor, common: &Common, now_ms: u64) -> Vec<Expiri
     found.into_iter().map(view).collect()
 }
 
-/// Searches only for the directories that are not among the latest changes, `done`.
-async fn pushing(
-    visitor: &Visitor,
-    directories: &DirectoryList,
-    done: &Answers<FoundList>,
-    may_search: bool,
-    now_ms: u64,
-) -> Vec<Pushing> {
-    let since = now_ms.saturating_sub(DAY_MS).to_string();
-    let done = admin_changes(done);
-    let views = directories.directories.iter().map(|directory| {
-        let actor = format!("directory/{}", directory.id);
-        let query = [("user", actor.as_str()), ("kind", "admin.change"), ("since_ms", &since), ("limit", "1")];
-        let path = link("/api/v1/audit/search", &query);
-        let own = done.iter().filter(|(_, record)| record.actor == actor);
-        let known = own.map(|(line, _)| line.time_ms).max();
-        async move {
-            let last = match known {
-                None if may_search => {
-                    let found = tokio::time::timeout(SEARCH_WAIT, visitor.ask.search(&|_| path.clone())).await;
-                    found.ok().and_then(Result::ok).map(|found| found.rows().map(|(_, line)| line.time_ms).max())
-                }
-                known => known.map(Some),
-            };
-            Pushing {
-                name: directory.name.clone(),
-                is_searched: last.is_some(),
-                last: last.flatten().map(|at_ms| When::new(at_ms, now_ms)),
-            }
-        }
-    });
-    join_all(views).await
+fn pushing(directories: &DirectoryList, now_ms: u64) -> Vec<Pushing> {
+    let view = |directory: &DirectoryView| {
+        let last_ms = directory.provisioning.as_ref().and_then(|status| status.last_write_ms);
+        Pushing { name: directory.name.clone(), last: last_ms.map(|at_ms| When::new(at_ms, now_ms)) }
+    };
+    directories.directories.iter().map(view).collect()
 }
 
 /// Records that a receiver may lack without being late.

@@ -125,6 +125,11 @@ pub(super) async fn user(
     let back = link("/console/people/user", &[("id", &id)]);
     let act = |action, subject: String, label, warning| Act { action, subject, label, warning, back: back.clone() };
     let mut acts = Vec::new();
+    if user.suspended && !user.disabled && visitor.may(Permission::Manage) {
+        let warning =
+            "Their directory asked to remove this user during an outage. Enable them only if that was a mistake.";
+        acts.push(act("enable", format!("user/{id}"), "Enable", warning));
+    }
     if visitor.may(Permission::Disable) {
         acts.push(match user.disabled {
             true => act("enable", format!("user/{id}"), "Enable", ""),

@@ -171,6 +171,8 @@ impl RefusalPage for Refused {
         match self.status {
             StatusCode::UNAUTHORIZED => with_cookie(Redirect::to("/console/sign-in").into_response(), ""),
             StatusCode::FORBIDDEN => stopped(self.status, "Your role does not permit this", &self.why),
+            // A shut-out may be held.
+            StatusCode::SERVICE_UNAVAILABLE => stopped(self.status, "Request not completed", &self.why),
             status => stopped(status, "Request failed", &self.why),
         }
     }

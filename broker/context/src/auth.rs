@@ -41,8 +41,12 @@ pub enum Need {
     PermissionOrLead(Permission),
     /// Like [`Need::PermissionOrLead`], but also served by a broker that has lost contact with the cluster.
     PermissionOrLeadWhenCutOff(Permission),
+    /// Like [`Need::Permission`], for a route that can shut somebody out without a quorum: see [`Caller::is_cut_off`].
+    PermissionToShutOut(Permission),
     /// A directory's token.
     Directory,
+    /// The same, for a route that a broker also serves without a quorum: see [`Caller::is_cut_off`].
+    DirectoryWhenCutOff,
     /// An administrator's token, or the login of any user: the handler decides what the caller may see and do.
     Anybody,
 }
@@ -64,6 +68,9 @@ pub struct Caller {
     pub scope: Option<Scope>,
     /// Source address.
     pub source: SocketAddr,
+    /// The broker has no lease, so the credential may have been revoked. Changes and reads are refused, unless the handler asks for
+    /// a shut-out or a stale read.
+    pub is_cut_off: bool,
     /// The caller's slot for an open request. Held until all work on the request has ended, even if the caller
     /// disconnects.
     pub _place: Arc<Place<Who>>,
@@ -73,6 +80,11 @@ impl Caller {
     /// Identity and credential for proposing a change.
     pub fn asker(&self) -> Asker {
         Asker::holder(self.actor.clone(), self.credential.clone())
+    }
+
+    /// Refuses a caller whose credential may have been revoked without this broker knowing.
+    pub fn need_quorum(&self) -> Result<(), Problem> {
+        if self.is_cut_off { Err(refused("stale", Problem::cut_off())) } else { Ok(()) }
     }
 
     /// Returns true for root on this machine, who has no credential that could end.
@@ -114,7 +126,7 @@ pub async fn admit(
         return Ok(None);
     }
     let is_for_administrators = match need {
-        Need::Directory => false,
+        Need::Directory | Need::DirectoryWhenCutOff => false,
         // Only administrators have tokens.
         Need::Anybody => bearer(headers).is_some_and(|secret| secret.starts_with(TOKEN_PREFIX)),
         _ => true,
@@ -134,10 +146,17 @@ pub async fn admit(
     // Until its first lease after a start, this broker's state may be older than what it served before.
     let may_be_old = matches!(need, Need::PermissionWhenCutOff(_) | Need::PermissionOrLeadWhenCutOff(_))
         && context.cluster.lease().end_ms() > 0;
-    if !may_be_old && !fresh(context).await {
-        let detail = "this broker has lost contact with the cluster and may miss revocations; try another broker, or \
-                      `sudo selvedge --read stale` on this one if none has a quorum";
-        return Err(refused("stale", Problem::unavailable("stale", detail)));
+    let may_be_cut_off = matches!(need, Need::PermissionToShutOut(_) | Need::DirectoryWhenCutOff);
+    // A shut-out must not wait for a lease that has been over for a while.
+    let waited = Duration::from_millis(if may_be_cut_off { context.cluster.lease().over_ms() } else { 0 });
+    let is_cut_off = !may_be_old && !fresh(context, FRESH_WAIT.saturating_sub(waited)).await;
+    if is_cut_off && !may_be_cut_off {
+        return Err(refused("stale", Problem::cut_off()));
+    }
+    // It may be newer than this broker's state.
+    if is_cut_off && credential.actor(&context.cluster.state()).is_none() {
+        let _ = context.limits.rates.take(strangers, Instant::now());
+        return Err(refused("stale", Problem::cut_off()));
     }
     let Some(known) = look_up(context, &credential).await else {
         // Only wrong tokens count as failures; a missing token does not.
@@ -155,10 +174,13 @@ pub async fn admit(
         taken => taken,
     };
     let place = place.map_err(|(reason, retry_after_s)| refused(reason, Problem::too_many(retry_after_s)))?;
-    let mut caller = known.caller(credential, source, Arc::new(place));
+    let mut caller = Caller { is_cut_off, ..known.caller(credential, source, Arc::new(place)) };
+    if context.is_shut_out(&caller) {
+        return Err(refused("credential", Problem::unauthenticated("the owner of this credential has been shut out")));
+    }
     let fits = match need {
         Need::Nothing => true,
-        Need::Permission(needed) | Need::PermissionWhenCutOff(needed) => {
+        Need::Permission(needed) | Need::PermissionWhenCutOff(needed) | Need::PermissionToShutOut(needed) => {
             match context.cluster.state().need(&caller.actor, needed) {
                 // It was revoked since it was looked up.
                 Err(gone) if gone.code == RejectedCode::Unauthenticated => {
@@ -183,7 +205,7 @@ pub async fn admit(
                 Err(_) => false,
             }
         }
-        Need::Directory => caller.directory.is_some(),
+        Need::Directory | Need::DirectoryWhenCutOff => caller.directory.is_some(),
         Need::Anybody => caller.directory.is_none(),
     };
     if fits {
@@ -202,6 +224,7 @@ pub async fn admit(
     let needed = match need {
         Need::Permission(needed)
         | Need::PermissionWhenCutOff(needed)
+        | Need::PermissionToShutOut(needed)
         | Need::PermissionOrLead(needed)
         | Need::PermissionOrLeadWhenCutOff(needed) => {
             let roles = AdminRole::ALL.into_iter().filter(|role| role.permits(needed)).map(AdminRole::name);
@@ -234,6 +257,7 @@ pub fn admit_root(context: &BrokerContext, need: Need, source: SocketAddr, metho
         directory: None,
         scope: None,
         source,
+        is_cut_off: false,
         _place: Arc::new(place),
     })
 }
@@ -274,7 +298,7 @@ async fn record_ended_token(context: &BrokerContext, credential: &Credential, ac
     let state = context.cluster.state();
     let hash = credential.sha256();
     let token = state.find::<Token>(IndexKey::secret(&hash)).map(|row| (format!("token/{}", row.id()), row.name));
-    let directory = || state.rows::<Directory>().find(|row| row.former_token_sha256 == hash);
+    let directory = || state.rows::<Directory>().find(|row| row.had_token(&hash));
     if let Some((actor, actor_name)) =
         token.or_else(|| directory().map(|row| (format!("directory/{}", row.id()), row.name)))
     {
@@ -286,6 +310,7 @@ async fn record_ended_token(context: &BrokerContext, credential: &Credential, ac
                 actor_name,
                 action,
                 outcome,
+                reason: invalid_credential(&state, credential).detail,
                 source: source.to_string(),
                 ..AdminChange::default()
             })
@@ -312,15 +337,15 @@ impl Known {
                 (Actor::directory(id, directory.generation), id, directory.name, Some(id))
             }
         };
-        Caller { actor, credential, name, id, directory, scope: None, source, _place: place }
+        Caller { actor, credential, name, id, directory, scope: None, source, is_cut_off: false, _place: place }
     }
 }
 
-/// Returns true if this broker's state is current: it holds a freshness lease, or gets one within [`FRESH_WAIT`].
-async fn fresh(context: &BrokerContext) -> bool {
+/// Returns true if this broker's state is current: it holds a freshness lease, or gets one within `wait`.
+async fn fresh(context: &BrokerContext, wait: Duration) -> bool {
     let lease = context.cluster.lease();
     let mut renewed = lease.changed();
-    let deadline = tokio::time::Instant::now() + FRESH_WAIT;
+    let deadline = tokio::time::Instant::now() + wait;
     while !lease.open() {
         if !matches!(tokio::time::timeout_at(deadline, renewed.changed()).await, Ok(Ok(()))) {
             return lease.open();
@@ -367,7 +392,8 @@ async fn look_up(context: &BrokerContext, credential: &Credential) -> Option<Kno
     }
 }
 
-fn bearer(headers: &HeaderMap) -> Option<&str> {
+/// The bearer token in a request.
+pub fn bearer(headers: &HeaderMap) -> Option<&str> {
     let value = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
     let (scheme, secret) = value.split_once(' ')?;
     let secret = secret.trim();

@@ -10,16 +10,18 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use selvedge_api::change::{ChangedInfo, EnforcedInfo, OpenConnector, OpenInfo, ReceiptInfo};
-use selvedge_broker_audit::{AdminChange, Change, EnforceReceipt, Record, clipped};
-use selvedge_cluster::{Done, Enforced, How, ProposeError};
+use selvedge_broker_audit::{AdminChange, Change, clipped};
+use selvedge_cluster::{Done, Enforced, ProposeError};
+use selvedge_domain::revoking::revokes;
 use selvedge_domain::{Asker, Body, Id, State};
 use serde::Serialize;
 
+use super::agent_receipts;
 use super::auth::Caller;
 use super::input::BodyDigest;
 use super::problem::rejected_code;
 use super::read::POSITION_HEADER;
-use super::{agent_receipts, offline_receipts};
+use super::receipts::how_name;
 use crate::{BrokerContext, Problem};
 
 /// Longest `Idempotency-Key`, in characters.
@@ -182,13 +184,6 @@ impl Changed {
     }
 }
 
-fn how_name(how: How) -> &'static str {
-    match how {
-        How::Reported => "reported",
-        How::LeaseOver => "lease_over",
-    }
-}
-
 /// Who requested a change, for its audit record.
 pub struct By<'a> {
     /// The credential: `token/1-2`.
@@ -197,6 +192,19 @@ pub struct By<'a> {
     pub name: &'a str,
     /// The caller's address.
     pub source: &'a str,
+}
+
+impl By<'_> {
+    fn describe(&self, action: &str, target: &str) -> AdminChange {
+        AdminChange {
+            actor: self.actor.to_owned(),
+            actor_name: clipped(self.name),
+            action: action.to_owned(),
+            target: clipped(target),
+            source: self.source.to_owned(),
+            ..AdminChange::default()
+        }
+    }
 }
 
 impl BrokerContext {
@@ -214,6 +222,7 @@ impl BrokerContext {
         target: &str,
         body: Body,
     ) -> Result<Changed, Problem> {
+        caller.need_quorum()?;
         // A change must get its audit record even if the caller disconnects.
         let (context, caller, wanted) = (self.clone(), caller.clone(), wanted.clone());
         let (action, target) = (action.to_owned(), target.to_owned());
@@ -223,7 +232,7 @@ impl BrokerContext {
     }
 
     async fn change_whole(
-        &self,
+        self: &Arc<Self>,
         caller: &Caller,
         wanted: &Wanted,
         action: &str,
@@ -234,28 +243,20 @@ impl BrokerContext {
         let result = self.propose_checked(caller.asker(), body, wanted.key_of(caller, action, target)).await;
         let (actor, source) = (caller.label(), caller.source.to_string());
         let by = By { actor: &actor, name: &caller.name, source: &source };
-        self.record(by, action, target, &before, &result).await;
+        // The SCIM server records a failed request itself: once, and with the reason that the directory gets.
+        let is_recorded = result.is_ok() || caller.directory.is_none();
+        let revokes = is_recorded && self.write_record(by.describe(action, target), &before, &result).await;
         let done = result?;
-        let (mut enforced, mut open_agents) = (None, Vec::new());
-        let mut open_connectors = Vec::new();
-        if let Some(wait) = wanted.enforced {
-            let deadline = tokio::time::Instant::now() + wait;
-            enforced = Some(self.cluster.enforced(done.position, wait).await);
-            open_agents = agent_receipts::open(self, &before, done.position, deadline).await;
-            open_connectors = offline_receipts::open(self, &done, deadline).await;
-        }
-        for receipt in enforced.iter().flat_map(|enforced| &enforced.receipts) {
-            let record = EnforceReceipt {
-                position: done.position,
-                broker: receipt.node,
-                how: how_name(receipt.how).to_owned(),
-                at_ms: receipt.at_ms,
-                open_connectors: open_connectors.clone(),
-            };
-            // Not awaited: the receipt only confirms what is already in force.
-            self.audit.note(&Record::EnforceReceipt(record));
-        }
-        Ok(Changed { done, enforced, open_agents, open_connectors })
+        let Some(wait) = wanted.enforced else {
+            if revokes {
+                self.record_receipts_later(done.clone());
+            }
+            return Ok(Changed { done, enforced: None, open_agents: Vec::new(), open_connectors: Vec::new() });
+        };
+        let deadline = tokio::time::Instant::now() + wait;
+        let (enforced, open_connectors) = self.record_receipts(&done, wait).await;
+        let open_agents = agent_receipts::open(self, &before, done.position, deadline).await;
+        Ok(Changed { done, enforced: Some(enforced), open_agents, open_connectors })
     }
 
     /// Proposes a change, unless a state with everything committed so far would reject it: such changes must not fill
@@ -270,15 +271,29 @@ impl BrokerContext {
     }
 
     /// Writes the audit record of a change or an attempt. The change stands even if the record has to be written later.
-    /// `before` is the state that the change was made to.
+    /// `before` is the state that the change was made to. If it takes access away, receipts of its enforcement follow.
     pub async fn record(
-        &self,
+        self: &Arc<Self>,
         by: By<'_>,
         action: &str,
         target: &str,
         before: &State,
         result: &Result<Done, ProposeError>,
     ) {
+        if self.write_record(by.describe(action, target), before, result).await
+            && let Ok(done) = result
+        {
+            self.record_receipts_later(done.clone());
+        }
+    }
+
+    /// Completes a record with the result, and writes it. Returns true if the change may have taken access away.
+    pub(crate) async fn write_record(
+        &self,
+        record: AdminChange,
+        before: &State,
+        result: &Result<Done, ProposeError>,
+    ) -> bool {
         let (outcome, position) = match result {
             Ok(done) => ("done", Some(done.position)),
             Err(ProposeError::Refused(rejected)) => (rejected_code(rejected.code), None),
@@ -287,38 +302,37 @@ impl BrokerContext {
             Err(ProposeError::NoRoom) => ("no_room", None),
             Err(ProposeError::Unavailable) => ("no_leader", None),
         };
-        let record = AdminChange {
-            actor: by.actor.to_owned(),
-            actor_name: clipped(by.name),
-            action: action.to_owned(),
-            target: clipped(target),
-            outcome: outcome.to_owned(),
-            position,
-            source: by.source.to_owned(),
-            changes: match result {
-                Ok(done) if !done.unchanged => self.changes_of(before, done.position).await,
-                _ => Vec::new(),
-            },
-            unchanged: result.as_ref().is_ok_and(|done| done.unchanged),
-            ..AdminChange::default()
+        let (changes, revokes) = match result {
+            Ok(done) if !done.unchanged => self.effects_of(before, done.position).await,
+            _ => (Vec::new(), false),
         };
-        self.audit.note_change(record).await;
+        let unchanged = result.as_ref().is_ok_and(|done| done.unchanged);
+        self.audit
+            .note_change(AdminChange { outcome: outcome.to_owned(), position, changes, unchanged, ..record })
+            .await;
+        revokes
     }
 
-    async fn changes_of(&self, before: &State, position: Id) -> Vec<Change> {
+    /// The objects that a command has changed, and whether it may have taken access away.
+    async fn effects_of(&self, before: &State, position: Id) -> (Vec<Change>, bool) {
         match self.cluster.events_of(position).await {
             Ok(events) => {
-                let (before, after) = (before.clone(), self.cluster.state());
+                let (before, after, decider) = (before.clone(), self.cluster.state(), self.decider.clone());
                 // A group can have many members.
                 let listed = tokio::task::spawn_blocking(move || {
-                    selvedge_domain::audit::changes(Some(&before), &after, &events)
+                    let command = Vec::from_iter(&events);
+                    // The indexes can take a while, and few changes depend on them.
+                    let reads_attributes = || decider.indexes(&after).policies.reads_attributes();
+                    let revokes =
+                        revokes(&after, &command, false) || (revokes(&after, &command, true) && reads_attributes());
+                    (selvedge_domain::audit::changes(Some(&before), &after, &events), revokes)
                 });
                 // Fails only while the broker stops.
                 listed.await.unwrap_or_default()
             }
             Err(error) => {
                 tracing::warn!(%position, %error, "the audit record of a change lacks old and new values");
-                Vec::new()
+                (Vec::new(), true)
             }
         }
     }
@@ -389,6 +403,7 @@ mod tests {
             directory: None,
             scope: None,
             source: ([127, 0, 0, 1], 1).into(),
+            is_cut_off: false,
             _place: Arc::new(Places::default().take(Who::Token(Id::new(1, seq)), 1).unwrap()),
         };
         let key = |seq, action, target| wanted.key_of(&caller(seq), action, target);

@@ -17,8 +17,10 @@ mod offline_receipts;
 pub mod problem;
 pub mod proof;
 pub mod read;
+mod receipts;
 pub mod rejection;
 pub mod route;
+pub mod shut_out;
 pub mod spelling;
 #[doc(hidden)]
 pub mod testing;

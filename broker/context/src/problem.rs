@@ -96,6 +96,13 @@ impl Problem {
         }
     }
 
+    /// 503 from a broker without a lease.
+    pub fn cut_off() -> Self {
+        let detail = "this broker has lost contact with the cluster and may miss revocations; try another broker, or \
+                      `sudo selvedge --read stale` on this one if none has a quorum";
+        Self::unavailable("stale", detail)
+    }
+
     /// 500: a bug or a failing machine. Details go to the log only.
     pub fn internal(error: &dyn std::error::Error) -> Self {
         let mut chain = error.to_string();

@@ -13,6 +13,8 @@ use axum::http::{HeaderMap, HeaderValue};
 use selvedge_cluster::Mode;
 use selvedge_domain::{Id, State};
 
+use crate::auth::Caller;
+use crate::shut_out::QUORUM_WAIT;
 use crate::{BrokerContext, Problem};
 
 /// Header with the mode of a read.
@@ -25,6 +27,8 @@ const AGE_HEADER: &str = "selvedge-age-ms";
 /// Time limit for a quorum to answer a linearizable read, and for a lagging broker to reach the position that its
 /// caller has seen.
 pub const READ_WAIT: Duration = Duration::from_secs(5);
+
+const STALE: &str = "stale";
 
 /// API name of a read mode.
 pub fn mode_name(mode: Mode) -> &'static str {
@@ -59,6 +63,28 @@ impl Reading {
     ///
     /// **Errors**: invalid headers, `no_leader`, `stale`, `reset`.
     pub async fn begin(context: &BrokerContext, headers: &HeaderMap, mode: Mode) -> Result<Self, Problem> {
+        Self::within(context, headers, mode, READ_WAIT).await
+    }
+
+    /// Selects the newest state or, without a quorum, this broker's own, unless the request says how fresh it must be.
+    pub async fn newest_or_stale(
+        context: &BrokerContext,
+        caller: &Caller,
+        headers: &HeaderMap,
+    ) -> Result<Self, Problem> {
+        if headers.contains_key(READ_HEADER) || headers.contains_key(POSITION_HEADER) {
+            caller.need_quorum()?;
+            return Self::begin(context, headers, Mode::Linearizable).await;
+        }
+        if !caller.is_cut_off
+            && let Ok(newest) = Self::within(context, headers, Mode::Linearizable, QUORUM_WAIT).await
+        {
+            return Ok(newest);
+        }
+        Self::stale(context).await
+    }
+
+    async fn within(context: &BrokerContext, headers: &HeaderMap, mode: Mode, wait: Duration) -> Result<Self, Problem> {
         let mode = match headers.get(READ_HEADER).map(HeaderValue::as_bytes) {
             None => mode,
             Some(b"local") => Mode::Local,
@@ -69,14 +95,19 @@ impl Reading {
         if seen == Some(None) {
             return Err(Problem::malformed("`Selvedge-Position` must have the format `epoch-seq`"));
         }
-        let read = context.cluster.read(mode, seen.flatten(), READ_WAIT).await?;
+        let read = context.cluster.read(mode, seen.flatten(), wait).await?;
         Ok(Self { mode: mode_name(mode), state: read.state, age_ms: read.age_ms })
     }
 
     /// Selects this broker's own state, which no quorum may have confirmed for a long time.
     pub async fn stale(context: &BrokerContext) -> Result<Self, Problem> {
         let read = context.cluster.read(Mode::Local, None, READ_WAIT).await?;
-        Ok(Self { mode: "stale", state: read.state, age_ms: read.age_ms })
+        Ok(Self { mode: STALE, state: read.state, age_ms: read.age_ms })
+    }
+
+    /// Returns true if no quorum has confirmed the selected state.
+    pub fn is_stale(&self) -> bool {
+        self.mode == STALE
     }
 
     /// The selected state.

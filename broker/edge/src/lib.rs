@@ -85,7 +85,9 @@ pub use caller::standing;
 pub use ground::Ground;
 pub use limits::{Limits, REFUSAL_FLOOR};
 use names::query;
-pub use offline::{OfflineApplication, OfflineOrder, OfflineStatus, OrderError, window as offline_window};
+pub use offline::{
+    OfflineApplication, OfflineOrder, OfflineStatus, OrderError, stored_shut_outs, window as offline_window,
+};
 pub use peers::fleet::{Fleet, FleetScope};
 pub use peers::relay_service::RelayService;
 use peers::{availability, exchange, fleet};
@@ -138,7 +140,7 @@ pub struct Parts {
     pub countries: Countries,
     /// Where users and administrators find the `web` listener.
     pub public_url: String,
-    /// Keeps the time of the last lease, and root's orders about offline access.
+    /// Keeps the time of the last lease, and root's orders about offline access. Shut-outs are kept next to it.
     pub offline_file: std::path::PathBuf,
 }
 
@@ -238,7 +240,7 @@ impl Edge {
             name,
             region,
             gate: Arc::new(ground::LeaseGate::new(ground.clone())),
-            offline: offline::Offline::open(offline_file),
+            offline: offline::Offline::open(offline_file, &ground.state()),
             ground,
             anchors,
             tls,

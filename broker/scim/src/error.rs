@@ -5,6 +5,7 @@
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use selvedge_broker_context::Problem;
+use selvedge_broker_context::shut_out::Unconfirmed;
 use serde_json::json;
 
 /// Why a SCIM request was rejected.
@@ -18,12 +19,21 @@ pub(super) struct Error {
     pub detail: String,
     /// Sent as the `Retry-After` header.
     pub retry_after_s: Option<u64>,
+    /// The outcome in audit records.
+    pub code: &'static str,
+    /// The name of the user or group that could not be created.
+    pub name: String,
+    /// The request would have disabled a user.
+    pub disables: bool,
 }
 
 impl Error {
+    fn new(status: StatusCode, code: &'static str, detail: String) -> Self {
+        Self { status, scim_type: None, detail, retry_after_s: None, code, name: String::new(), disables: false }
+    }
+
     pub fn bad(scim_type: &'static str, detail: impl Into<String>) -> Self {
-        let (status, detail) = (StatusCode::BAD_REQUEST, detail.into());
-        Self { status, scim_type: Some(scim_type), detail, retry_after_s: None }
+        Self { scim_type: Some(scim_type), ..Self::new(StatusCode::BAD_REQUEST, "invalid", detail.into()) }
     }
 
     pub fn filter(detail: impl Into<String>) -> Self {
@@ -44,12 +54,12 @@ impl Error {
 
     pub fn not_found(what: &str, id: &str) -> Self {
         let detail = format!("{what} `{}` not found", id.chars().take(64).collect::<String>());
-        Self { status: StatusCode::NOT_FOUND, scim_type: None, detail, retry_after_s: None }
+        Self::new(StatusCode::NOT_FOUND, "not_found", detail)
     }
 
     pub fn precondition(tag: &str) -> Self {
         let detail = format!("version mismatch: the current version is {tag}");
-        Self { status: StatusCode::PRECONDITION_FAILED, scim_type: None, detail, retry_after_s: None }
+        Self::new(StatusCode::PRECONDITION_FAILED, "version_mismatch", detail)
     }
 }
 
@@ -59,8 +69,8 @@ impl From<Problem> for Error {
             "invalid" | "limit" => (400, Some("invalidValue")),
             "malformed" => (400, Some("invalidSyntax")),
             "conflict" => (409, Some("uniqueness")),
-            // Directories take 429 as a request to slow down, and 503 as a failure.
-            "busy" => (429, None),
+            // Okta and OneLogin retry only a 429, and leave every other failure to an administrator.
+            _ if problem.is_temporary() => (429, None),
             _ => (problem.status, None),
         };
         let detail = match problem.outcome {
@@ -68,7 +78,18 @@ impl From<Problem> for Error {
             None => problem.detail,
         };
         let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        Self { status, scim_type, detail, retry_after_s: problem.retry_after_s }
+        let retry_after_s = problem.retry_after_s.or((status == StatusCode::TOO_MANY_REQUESTS).then_some(1));
+        Self { scim_type, retry_after_s, ..Self::new(status, problem.code, detail) }
+    }
+}
+
+impl Unconfirmed for Error {
+    fn is_temporary(&self) -> bool {
+        self.status == StatusCode::TOO_MANY_REQUESTS
+    }
+
+    fn adding(self, sentence: &str) -> Self {
+        Self { detail: format!("{}; {sentence}", self.detail), ..self }
     }
 }
 
@@ -91,6 +112,8 @@ impl IntoResponse for Error {
                 .headers_mut()
                 .insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer realm=\"selvedge scim\""));
         }
+        // For the record of the failure.
+        response.extensions_mut().insert(self);
         response
     }
 }

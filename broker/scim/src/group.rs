@@ -10,6 +10,7 @@ use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
 use selvedge_broker_context::input::Whole;
 use selvedge_broker_context::read::Seen;
+use selvedge_broker_context::shut_out::Unconfirmed as _;
 use selvedge_broker_context::{Problem, spelling};
 use selvedge_domain::command::{Body, ChangeGroup, DeleteGroup, GroupFields, GroupMembers};
 use selvedge_domain::rows::Group;
@@ -19,14 +20,23 @@ use selvedge_domain::{Id, State as Applied};
 use super::attributes::Resource;
 use super::error::Error;
 use super::patch::{self, GroupChange};
-use super::resource::{group_fields, group_tag, member, members};
+use super::resource::{GroupBody, group_fields, group_tag, member, members};
 use super::stream::{self, Row, Writer};
-use super::{ATTEMPTS_MAX, Answer, Asked, Shaped, body, marked};
+use super::{ATTEMPTS_MAX, Answer, Asked, Freshness, Shaped, body, marked};
 use crate::ScimContext;
 
 pub(super) async fn create(State(context): State<Arc<ScimContext>>, asked: Asked, whole: Shaped<Whole>) -> Answer {
     let group = blocking(move || group_fields(body(&whole.0)?)).await?;
-    let state = context.cluster.state();
+    let name = group.display_name.clone();
+    insert(&context, &asked, group).await.map_err(|error| Error { name, ..error })
+}
+
+async fn insert(context: &ScimContext, asked: &Asked, group: GroupBody) -> Answer {
+    asked.caller.need_quorum()?;
+    let mut state = context.cluster.state();
+    if any_is_newer(&state, &group.members) {
+        state = context.newest().await?;
+    }
     if let Some(nested) = nested_group(&state, group.nested.as_deref(), &group.members) {
         return Err(nesting_error(&nested, "The group was not created"));
     }
@@ -40,9 +50,9 @@ pub(super) async fn create(State(context): State<Arc<ScimContext>>, asked: Asked
         context.change(&asked.caller, &asked.wanted, "group.create", &name, Body::CreateGroup(fields)).await?;
     let id = changed.done.ids.first().copied().unwrap_or_default();
     context.ignored.members(&asked.caller.name, id, unknown);
-    let state = changed.state(&context)?;
+    let state = changed.state(context)?;
     let group = state.by_id::<Group>(id).ok_or_else(|| Error::not_found("group", &id.to_string()))?;
-    Ok(marked(answer(&asked, state, StatusCode::CREATED, group).await?, &changed))
+    Ok(marked(answer(asked, state, StatusCode::CREATED, group).await?, &changed))
 }
 
 pub(super) async fn read(Seen(state): Seen, Path(id): Path<String>, asked: Asked) -> Answer {
@@ -99,17 +109,22 @@ async fn change(
     change: impl Fn(&Applied, &Group) -> Result<GroupChange, Error> + Send + Sync + 'static,
 ) -> Answer {
     let change = Arc::new(change);
-    let mut attempt = 0;
-    loop {
-        let state = context.newest().await?;
-        let group = own(asked, &state, id)?;
-        let insisted = asked.precondition(group.version, &group_tag(&group))?;
+    let build = |state: Arc<Applied>, freshness| {
         let (change, directory) = (change.clone(), asked.directory);
-        let (body, unknown, nested) = blocking(move || {
+        let found = own(asked, &state, id)
+            .and_then(|group| Ok((asked.precondition(group.version, &group_tag(&group))?, group)));
+        blocking(move || {
+            let (insisted, group) = found?;
             let wish = change(&state, &group)?;
             let is_other = |name: &str| named(&state, directory, name).is_some_and(|other| other.id() != group.id());
             let members: Option<Vec<Id>> = wish.members.map(|members| members.into_iter().collect());
             let add: Vec<Id> = wish.add.into_iter().collect();
+            // It may be a group. A filter may also look at members, whose changes the group's version does not cover.
+            if freshness == Freshness::Local
+                && (wish.depends || any_is_newer(&state, members.iter().flatten().chain(&add)))
+            {
+                return Err(Problem::cut_off().into());
+            }
             let unknown =
                 wish.unknown + unknown(&state, members.as_deref().unwrap_or_default()) + unknown(&state, &add);
             let nested = nested_group(&state, wish.nested.as_deref(), members.iter().flatten().chain(&add));
@@ -123,15 +138,25 @@ async fn change(
                 remove: wish.remove.into_iter().collect(),
                 has_nested_group: nested.is_some(),
             };
-            Ok((Body::ChangeGroup(change), unknown, nested))
+            Ok((change, unknown, nested))
         })
-        .await?;
+    };
+    let mut attempt = 0;
+    let mut refused_name: Option<Error> = None;
+    loop {
+        let (mut change, unknown, nested) = context.build(attempt > 0, build).await?;
+        if refused_name.is_some() {
+            change.display_name = None;
+        }
+        // Keycloak sends the name with every change of members, so one that is taken would block all removals.
+        let may_drop_name = change.display_name.is_some() && (change.members.is_some() || !change.remove.is_empty());
         let wanted = asked.wanted.of_attempt(action, attempt);
-        match context.change(&asked.caller, &wanted, action, &format!("group/{id}"), body).await {
+        attempt += 1;
+        match context.change(&asked.caller, &wanted, action, &format!("group/{id}"), Body::ChangeGroup(change)).await {
             Ok(changed) => {
                 // Only after the write, because the rest of the request may take access away.
-                if let Some(nested) = nested {
-                    let error = nesting_error(&nested, "The rest of the request was applied");
+                let nested = nested.map(|nested| nesting_error(&nested, "The rest of the request was applied"));
+                if let Some(error) = nested.or(refused_name) {
                     return Ok(marked(error.into_response(), &changed));
                 }
                 let state = changed.state(context)?;
@@ -146,10 +171,13 @@ async fn change(
                 };
                 return Ok(marked(answer, &changed));
             }
-            Err(problem)
-                if problem.code == "version_mismatch" && asked.if_match.is_none() && attempt < ATTEMPTS_MAX =>
-            {
-                attempt += 1;
+            Err(problem) if problem.code == "version_mismatch" && asked.if_match.is_none() => {
+                if attempt > ATTEMPTS_MAX {
+                    return Err(Problem::unavailable("busy", "other requests keep changing this group").into());
+                }
+            }
+            Err(problem) if may_drop_name && problem.status == 409 => {
+                refused_name = Some(Error::from(problem).adding("the rest of the request was applied"));
             }
             Err(problem) => return Err(problem.into()),
         }
@@ -157,13 +185,18 @@ async fn change(
 }
 
 pub(super) async fn delete(State(context): State<Arc<ScimContext>>, Path(id): Path<String>, asked: Asked) -> Answer {
-    let group = match own(&asked, &*context.newest().await?, &id) {
-        Ok(group) => group,
-        Err(_) if asked.wanted.idempotency_key.is_some() => Group { id: id.parse().ok(), ..Group::default() },
-        Err(error) => return Err(error),
+    let build = |state: &Applied, freshness| {
+        let group = match own(&asked, state, &id) {
+            Ok(group) => group,
+            Err(_) if asked.wanted.idempotency_key.is_some() && freshness == Freshness::Newest => {
+                Group { id: id.parse().ok(), ..Group::default() }
+            }
+            Err(error) => return Err(error),
+        };
+        let version = asked.precondition(group.version, &group_tag(&group))?;
+        Ok(Body::DeleteGroup(DeleteGroup { id: group.id(), version }))
     };
-    let version = asked.precondition(group.version, &group_tag(&group))?;
-    let body = Body::DeleteGroup(DeleteGroup { id: group.id(), version });
+    let body = context.build(false, |state, freshness| std::future::ready(build(&state, freshness))).await?;
     let changed = context.change(&asked.caller, &asked.wanted, "group.delete", &format!("group/{id}"), body).await?;
     Ok(marked(StatusCode::NO_CONTENT.into_response(), &changed))
 }
@@ -175,6 +208,11 @@ fn own(asked: &Asked, state: &Applied, id: &str) -> Result<Group, Error> {
 
 fn named(state: &Applied, directory: Id, name: &str) -> Option<Group> {
     state.find(IndexKey::scoped(directory, name))
+}
+
+/// Returns true if one of these may have been created since this state.
+fn any_is_newer<'a>(state: &Applied, ids: impl IntoIterator<Item = &'a Id>) -> bool {
+    ids.into_iter().any(|id| *id > state.position())
 }
 
 /// Counts the IDs that do not belong to a user.

@@ -13,6 +13,7 @@ mod group;
 mod list;
 mod patch;
 mod preview;
+pub mod provisioning;
 mod resource;
 mod stream;
 pub mod sync;
@@ -32,7 +33,7 @@ use selvedge_broker_context::change::{Changed, Wanted};
 use selvedge_broker_context::input::{Params, Whole, json as read_json};
 use selvedge_broker_context::{BrokerContext, Problem};
 use selvedge_cluster::Mode;
-use selvedge_domain::Id;
+use selvedge_domain::{Id, State};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -59,6 +60,7 @@ pub struct ScimContext {
     ignored: Ignored,
     /// The recent runs of directory syncs.
     pub syncs: sync::Syncs,
+    unreported: provisioning::Unreported,
 }
 
 impl ScimContext {
@@ -68,7 +70,12 @@ impl ScimContext {
         for outcome in ["applied", "held", "failed"] {
             metrics::counter!(SYNC_RUNS_TOTAL, "outcome" => outcome).increment(0);
         }
-        Arc::new(Self { broker, ignored: Ignored::default(), syncs: sync::Syncs::default() })
+        Arc::new(Self {
+            broker,
+            ignored: Ignored::default(),
+            syncs: sync::Syncs::default(),
+            unreported: Default::default(),
+        })
     }
 }
 
@@ -90,16 +97,18 @@ pub fn routes() -> Vec<Route> {
     };
     let fixed = |path, handlers| route(path, None, handlers);
     let rows = |path, handlers| route(path, Some(Mode::Linearizable), handlers);
+    // Without a quorum, these shut a user out, or at least learn the name of what they fail to create.
+    let cut_off = |route| Route { need: Need::DirectoryWhenCutOff, ..route };
     vec![
         fixed("ServiceProviderConfig", get(service_provider_config)),
         fixed("ResourceTypes", get(resource_types)),
         fixed("ResourceTypes/{id}", get(resource_type)),
         fixed("Schemas", get(schemas)),
         fixed("Schemas/{id}", get(schema)),
-        rows("Users", get(list::users).post(user::create)),
+        cut_off(rows("Users", get(list::users).post(user::create))),
         rows("Users/.search", post(list::search_users)),
-        rows("Users/{id}", get(user::read).put(user::replace).patch(user::patch).delete(user::delete)),
-        rows("Groups", get(list::groups).post(group::create)),
+        cut_off(fixed("Users/{id}", get(user::read).put(user::replace).patch(user::patch).delete(user::delete))),
+        cut_off(rows("Groups", get(list::groups).post(group::create))),
         rows("Groups/.search", post(list::search_groups)),
         rows("Groups/{id}", get(group::read).put(group::replace).patch(group::patch).delete(group::delete)),
         rows(".search", post(list::search_all)),
@@ -239,6 +248,28 @@ fn body(Whole(bytes): &Whole) -> Result<Value, Error> {
 }
 
 type Answer = Result<Response, Error>;
+
+impl ScimContext {
+    /// Builds a command from this broker's own state, which saves a round trip to the leader. The leader checks the version of
+    /// what was read, so only a refusal needs the newest state, and a repetition after a mismatch.
+    async fn build<T, F>(&self, is_repeated: bool, build: impl Fn(Arc<State>, Freshness) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        if !is_repeated && let Ok(command) = build(self.cluster.state(), Freshness::Local).await {
+            return Ok(command);
+        }
+        build(self.newest().await?, Freshness::Newest).await
+    }
+}
+
+/// Which state a command is built from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Freshness {
+    /// It may lack what another broker has just answered.
+    Local,
+    Newest,
+}
 
 async fn service_provider_config(asked: Asked) -> Response {
     scim_json(StatusCode::OK, &discovery::config(&asked.base))

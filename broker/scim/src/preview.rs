@@ -124,10 +124,10 @@ impl Trial<'_> {
         // The run frees the name first, though that change may be in another request.
         if let Some(other) = self.state.find::<User>(key).filter(|it| it.id != id && !it.external_id.is_empty()) {
             let fields = UserFields { user_name: other.id().to_string(), ..fields_of(&other) };
-            self.apply(Body::ReplaceUser(ReplaceUser { id: other.id(), version: None, fields }))?;
+            self.apply(Body::ReplaceUser(ReplaceUser { id: other.id(), version: None, keeps_active: false, fields }))?;
         }
         let created = self.apply(match id {
-            Some(id) => Body::ReplaceUser(ReplaceUser { id, version: None, fields }),
+            Some(id) => Body::ReplaceUser(ReplaceUser { id, version: None, keeps_active: false, fields }),
             None => Body::CreateUser(fields),
         })?;
         Ok(id.or(created).and_then(|id| self.state.by_id(id)))

@@ -5,7 +5,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use selvedge_broker_context::{BrokerContext, shut_out};
 use selvedge_broker_core::background;
+use selvedge_broker_scim::provisioning;
 use selvedge_cluster::{Cluster, Preset};
 use selvedge_domain::rows::BrokerRole;
 use selvedge_proto::jobs::{Job, Jobs};
@@ -100,6 +102,10 @@ fn table(
     let state = (jobs(), context.exporter.clone());
     let outages = Job::restarting("outage-records", state, |(jobs, exporter)| alerts::record_outages(jobs, exporter));
 
+    let shared = || Arc::<BrokerContext>::clone(context);
+    let state = (context.scim.clone(), config.node_dir());
+    let directories = Job::restarting("directory-status", state, |(scim, dir)| provisioning::report(scim, dir));
+
     let state = (context.audit.clone(), stop.clone());
     let backlog = Job::restarting("audit-backlog", state, |(log, stop)| log.catch_up(stop));
     let copies = Job::restarting("audit-copies", (jobs(), routing, stop.clone()), |(it, routing, stop)| {
@@ -131,6 +137,9 @@ fn table(
         (&[], Job::restarting("availability-metric", jobs(), alerts::measure_availability)),
         (&[], Job::restarting("ejections", jobs(), alerts::record_ejections)),
         (&[], outages),
+        (&[], Job::restarting("shut-out-exchange", shared(), shut_out::exchange::collect)),
+        (&[], Job::restarting("shut-outs", shared(), shut_out::settle)),
+        (&[WEB], directories),
         (&[], Job::restarting("autopilot-records", jobs(), alerts::record_autopilot)),
         (&[], Job::restarting("ca-expiry", jobs(), ca::measure_expiry)),
         (&[Issuer, Lease], Job::restarting("ca-rotation", jobs(), ca::drive)),

@@ -118,6 +118,13 @@ pub fn restore(config: &Valid, options: &Options) -> Result<Restored, Error> {
     let mut seen = std::collections::BTreeSet::new();
     replayed.problems.retain(|problem| seen.insert(problem.clone()));
     options.revocations.iter().try_for_each(|path| revocations::read(path, saved, &mut evidence))?;
+    let dirs = options.revocations.iter().chain(&options.issuer).filter(|path| path.is_dir());
+    for dir in dirs.chain(survivors.iter().map(|survivor| &survivor.path)) {
+        match crate::edge::stored_shut_outs(&dir.join("node")) {
+            Ok(shut_outs) => evidence.read_shut_outs(shut_outs),
+            Err(error) => replayed.problems.push(error.to_string()),
+        }
+    }
     let beyond = Beyond { rolled_back: rolled_back.is_some(), ..evidence.compare(saved) };
     let holds = rolled_back.is_some() || !source.is_whole();
     let now_ms = (tls::system_time())();

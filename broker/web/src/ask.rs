@@ -13,14 +13,15 @@ use futures::future::join_all;
 use selvedge_api::List;
 use selvedge_api::problem::Problem;
 use selvedge_broker_context::route::Source;
+use selvedge_broker_context::shut_out::exchange;
 use selvedge_broker_jobs::{health, releases};
 use selvedge_cluster::Caller;
 use selvedge_domain::rows::{Broker, BrokerRole};
 use selvedge_proto::relay::admin_client::AdminClient;
 use selvedge_proto::relay::admin_server::{self, AdminServer};
 use selvedge_proto::relay::{
-    AskReply, AskRequest, BrokerUpdate, BrokerUpdateRequest, FindingsRequest, ReleaseChunkReply, ReleaseChunkRequest,
-    ReleasesReply, ReleasesRequest, SyncsRequest,
+    AskReply, AskRequest, BrokerUpdate, BrokerUpdateRequest, FindingsRequest, HeldShutOutsRequest, HoldShutOutsReply,
+    ReleaseChunkReply, ReleaseChunkRequest, ReleasesReply, ReleasesRequest, ShutOuts, SyncsRequest,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -88,6 +89,24 @@ impl admin_server::Admin for AdminService {
         }
         let body = context.scim.syncs.encoded().map_err(|error| Status::internal(error.to_string()))?;
         Ok(tonic::Response::new(AskReply { status: StatusCode::OK.as_u16().into(), body }))
+    }
+
+    async fn hold_shut_outs(
+        &self,
+        request: tonic::Request<ShutOuts>,
+    ) -> Result<tonic::Response<HoldShutOutsReply>, Status> {
+        let (context, from) = (self.context_for(&request)?, Caller::of(&request)?.node);
+        let held = exchange::receive(&context, from, request.into_inner()).await;
+        held.map(|()| tonic::Response::new(HoldShutOutsReply {}))
+            .map_err(|problem| Status::failed_precondition(problem.detail))
+    }
+
+    async fn held_shut_outs(
+        &self,
+        request: tonic::Request<HeldShutOutsRequest>,
+    ) -> Result<tonic::Response<ShutOuts>, Status> {
+        let context = self.context_for(&request)?;
+        Ok(tonic::Response::new(exchange::held(&context, request.get_ref().revision)))
     }
 
     async fn releases(

@@ -117,7 +117,7 @@ impl Client {
                 fields.attributes = format!("{{\"title\":\"{}\"}}", "x".repeat(self.rng.random_range(1_000..8_000)));
             }
             let version = self.testbed.history(|history| history.writes[op].precondition).map(|seen| seen.version);
-            let body = Body::ReplaceUser(ReplaceUser { id, version, fields });
+            let body = Body::ReplaceUser(ReplaceUser { id, version, keeps_active: false, fields });
             let idempotency = (self.testbed.bug() != Bug::RetriesAreNew).then(|| key_of(&value));
             let answer = self.propose(&value, asker, body, idempotency).await;
             self.testbed.history(|history| history.answer(op, answer));

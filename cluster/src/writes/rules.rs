@@ -112,6 +112,7 @@ pub(crate) fn is_exempt(body: &Body, after: &State, changes: &Changes) -> bool {
         _ => matches!(
             body,
             Body::Revoke(_)
+                | Body::Suspend(_)
                 | Body::RevokeToken(_)
                 | Body::RevokeEnrolKey(_)
                 | Body::RevokeMade(_)

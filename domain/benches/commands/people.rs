@@ -162,7 +162,8 @@ pub fn directory(bench: &mut Bench) {
     let half =
         ChangeGroup { members: Some(GroupMembers { ids: members.iter().step_by(2).copied().collect() }), ..change };
     bench.measure("ChangeGroup: keep half of them", directory.clone(), Body::ChangeGroup(half));
-    let rename = Body::ReplaceUser(ReplaceUser { id: members[7], version: None, fields: user("renamed") });
+    let rename =
+        Body::ReplaceUser(ReplaceUser { id: members[7], version: None, keeps_active: false, fields: user("renamed") });
     bench.measure("ReplaceUser: rename one", directory.clone(), rename);
     bench.measure("DeleteGroup: 10n members", directory, Body::DeleteGroup(DeleteGroup { id, version: None }));
     let token = Body::PutDirectory(PutDirectory { name: "demo".into(), token_sha256: secret("scim", 0) });

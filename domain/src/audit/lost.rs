@@ -59,6 +59,7 @@ fn listing(table: Table) -> Option<(&'static str, &'static [&'static str])> {
         T::LostIds | T::Managed | T::OpenAlert | T::Region | T::Revision => {
             return None;
         }
+        T::LastWrite | T::Provisioning | T::Suspension => return None,
         T::Secret | T::SecretKey | T::UpdatePlan | T::WebCertificate => return None,
     })
 }

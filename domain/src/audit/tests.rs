@@ -16,7 +16,7 @@ fn only_what_differs_is_listed_and_the_old_values_come_from_the_events() {
     let id = replica.user("ann");
     let replace = |attributes: Value| {
         let fields = UserFields { attributes: attributes.to_string(), ..user("ann") };
-        Body::ReplaceUser(ReplaceUser { id, version: None, fields })
+        Body::ReplaceUser(ReplaceUser { id, version: None, keeps_active: false, fields })
     };
     recorded(&mut replica, replace(json!({ "title": "clerk", "locale": "de" })));
     let changes = recorded(&mut replica, replace(json!({ "title": "boss", "locale": "de" })));

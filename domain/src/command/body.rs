@@ -324,6 +324,15 @@ pub enum Body {
     /// Stores the addresses that connectors have found for host names.
     #[prost(message, tag = "209")]
     Locate(super::Locate),
+    /// Carries out a shut-out that a broker accepted without a quorum, in a way that an administrator can undo.
+    #[prost(message, tag = "210")]
+    Suspend(crate::shut_out::ShutOut),
+    /// Records failed requests of directories. Changes only the state: no journal row.
+    #[prost(message, tag = "211")]
+    RecordProvisioning(RecordProvisioning),
+    /// Disconnects a directory, dismisses its failed requests, or sets its limit for silence.
+    #[prost(message, tag = "212")]
+    ChangeDirectory(ChangeDirectory),
     /// Renames an administrator token.
     #[cfg(feature = "next")]
     #[prost(message, tag = "1000")]

@@ -34,6 +34,9 @@ pub struct ReplaceUser {
     /// All fields of the user.
     #[prost(message, required, tag = "3")]
     pub fields: UserFields,
+    /// The request did not mention `active`, so it neither confirms nor ends a shut-out.
+    #[prost(bool, tag = "4")]
+    pub keeps_active: bool,
 }
 
 /// See [`super::Body::DeleteUser`].

@@ -104,7 +104,7 @@ fn samples() -> Vec<Body> {
         Body::RevokeToken(RevokeToken { id: id(5) }),
         Body::PutDirectory(PutDirectory { name: text("corp"), token_sha256: vec![4; 32] }),
         Body::CreateUser(user.clone()),
-        Body::ReplaceUser(ReplaceUser { id: id(6), version: Some(3), fields: user }),
+        Body::ReplaceUser(ReplaceUser { id: id(6), version: Some(3), keeps_active: false, fields: user }),
         Body::DeleteUser(DeleteUser { id: id(6), version: None }),
         Body::CreateGroup(GroupFields { display_name: text("sales"), external_id: text("g1"), members: vec![id(6)] }),
         Body::ChangeGroup(ChangeGroup {

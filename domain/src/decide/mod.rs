@@ -39,7 +39,7 @@ use machines::{
 pub use people::login::REFRESH_TOKEN;
 use people::{
     access, account, bar, end_date, group, invitation_mail, invitations, leaver, local, login, maker, passkey,
-    password, portal_token, provider_logout, sign_out, sync, user,
+    password, portal_token, provider_logout, provisioning, sign_out, suspension, sync, user,
 };
 pub use policy::publish::Publication;
 use policy::{address, apply, approval, portal, publish};
@@ -581,7 +581,9 @@ pub(crate) fn decide(draft: &mut Draft, command: &Command) -> Result<(), Rejecte
         draft.need_broker_role(role)?;
     }
     checkpoint::check_not_rolled_back(draft.state, command)?;
-    leaver::guarded(draft, &command.body, dispatch)
+    leaver::guarded(draft, &command.body, dispatch)?;
+    provisioning::note_write(draft, &command.body);
+    Ok(())
 }
 
 fn dispatch(draft: &mut Draft, body: &Body) -> Result<(), Rejected> {
@@ -608,6 +610,9 @@ fn dispatch(draft: &mut Draft, body: &Body) -> Result<(), Rejected> {
         Body::RevokeToken(revoke) => access::revoke_token(draft, revoke.id),
         Body::PutDirectory(put) => access::put_directory(draft, put),
         Body::ChangeSync(change) => sync::change(draft, change),
+        Body::ChangeDirectory(change) => provisioning::change(draft, change),
+        Body::RecordProvisioning(record) => provisioning::record(draft, &record.reports),
+        Body::Suspend(shut_out) => suspension::suspend(draft, shut_out),
         Body::Revoke(revoke) => access::revoke(draft, revoke),
         Body::MoveConnector(change) => access::move_connector(draft, change),
         Body::DeleteConnector(delete) => delete::delete(draft, Some(Subject::Connector(delete.connector))),

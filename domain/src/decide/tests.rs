@@ -149,14 +149,23 @@ fn user_names_are_unique_ignoring_case_and_disabling_a_user_raises_the_generatio
     let ann = replica.user("ann@demo.test");
     assert_eq!(replica.refused(replica.directory(), Body::CreateUser(user("ANN@demo.test"))), RejectedCode::Conflict);
     let disabled = UserFields { active: false, ..user("ann@demo.test") };
-    let replace = Body::ReplaceUser(ReplaceUser { id: ann, version: Some(1), fields: disabled.clone() });
+    let replace =
+        Body::ReplaceUser(ReplaceUser { id: ann, version: Some(1), keeps_active: false, fields: disabled.clone() });
     replica.done(replica.directory(), replace);
     let row = replica.state.by_id::<rows::User>(ann).expect("the user still exists");
     assert_eq!((row.active, row.generation, row.version), (false, 2, 2));
-    let stale = Body::ReplaceUser(ReplaceUser { id: ann, version: Some(1), fields: user("ann@demo.test") });
+    let stale = Body::ReplaceUser(ReplaceUser {
+        id: ann,
+        version: Some(1),
+        keeps_active: false,
+        fields: user("ann@demo.test"),
+    });
     assert_eq!(replica.refused(replica.directory(), stale), RejectedCode::VersionMismatch);
     let position = replica.state.position();
-    replica.done(replica.directory(), Body::ReplaceUser(ReplaceUser { id: ann, version: None, fields: disabled }));
+    replica.done(
+        replica.directory(),
+        Body::ReplaceUser(ReplaceUser { id: ann, version: None, keeps_active: false, fields: disabled }),
+    );
     assert_eq!(replica.state.position(), position, "a request that changes nothing emits no event");
 }
 

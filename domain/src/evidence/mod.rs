@@ -41,6 +41,11 @@ impl Evidence {
         self.beyond.revoked.push(subject);
     }
 
+    /// Adds the shut-outs that a broker still held.
+    pub fn read_shut_outs(&mut self, shut_outs: Vec<crate::shut_out::ShutOut>) {
+        self.beyond.shut_outs.extend(shut_outs);
+    }
+
     /// Adds a change for an administrator to repeat.
     pub fn list(&mut self, position: Id, text: String) {
         self.beyond.lost.insert((position, text));

@@ -97,12 +97,15 @@ impl Table {
             | Self::EnrolKey
             | Self::Enrolment
             | Self::Idempotency
+            | Self::LastWrite
             | Self::OfflineGrant
             | Self::OpenAlert
+            | Self::Provisioning
             | Self::Readmission
             | Self::RecentLogout
             | Self::Revision
             | Self::Sighting
+            | Self::Suspension
             | Self::UpdatePlan => Class::Bookkeeping,
             Self::Ca | Self::LoginCode | Self::Secret | Self::SecretKey | Self::ServerKey | Self::WebCertificate => {
                 Class::Secret

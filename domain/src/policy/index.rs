@@ -219,6 +219,11 @@ impl PolicyIndex {
         &self.tags
     }
 
+    /// Returns true if a policy reads any attribute of the principal.
+    pub fn reads_attributes(&self) -> bool {
+        !self.tags.attributes.is_empty()
+    }
+
     /// Returns true if a policy reads the names of the principal's groups as an attribute.
     pub fn reads_group_names(&self) -> bool {
         self.tags.attributes.iter().any(|name| name.eq_ignore_ascii_case(super::claims::GROUPS))

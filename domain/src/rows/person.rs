@@ -29,7 +29,7 @@ pub struct Directory {
     /// The local directory, whose users administrators invite. There is at most one.
     #[prost(bool, tag = "7")]
     pub is_local: bool,
-    /// SHA-256 of the SCIM token that was last replaced or revoked, so that its use can be recorded.
+    /// The SHA-256 hashes of the SCIM tokens that were last replaced or revoked, newest first, so that their use can be recorded.
     #[prost(bytes = "vec", tag = "8")]
     pub former_token_sha256: Vec<u8>,
     /// The GitHub organisation of its users, set by the first sign-in.
@@ -38,6 +38,30 @@ pub struct Directory {
     /// Set while `selvedge directory sync` is expected to run.
     #[prost(message, optional, boxed, tag = "15")]
     pub sync: Option<Box<super::DirectorySync>>,
+    /// For how many seconds it may send no successful request before that is a finding; 0 for no limit.
+    #[prost(uint32, tag = "16")]
+    pub silence_limit_s: u32,
+}
+
+impl Directory {
+    const FORMER_TOKENS_MAX: usize = 8;
+
+    /// Returns true if this is the hash of a SCIM token that it used to have.
+    pub fn had_token(&self, sha256: &[u8; 32]) -> bool {
+        self.former_token_sha256.as_chunks().0.contains(sha256)
+    }
+
+    /// Returns true if it has a SCIM token, or used to.
+    pub fn has_had_token(&self) -> bool {
+        !(self.token_sha256.is_empty() && self.former_token_sha256.is_empty())
+    }
+
+    /// The row after its SCIM token was revoked.
+    pub(crate) fn without_token(self) -> Self {
+        let mut former_token_sha256 = [self.token_sha256, self.former_token_sha256].concat();
+        former_token_sha256.truncate(32 * Self::FORMER_TOKENS_MAX);
+        Self { former_token_sha256, token_sha256: Vec::new(), generation: self.generation + 1, ..self }
+    }
 }
 
 /// The part of a [`Directory`] that each of its commands needs, decoded without the rest.
@@ -120,6 +144,9 @@ pub struct User {
     /// How often `generation` was raised only to sign the user out everywhere.
     #[prost(uint64, tag = "17")]
     pub sign_outs: u64,
+    /// `active` is false because of a shut-out that the directory has not repeated since, so an administrator can undo it.
+    #[prost(bool, tag = "43")]
+    pub suspended: bool,
     /// End date; 0 for none.
     #[prost(uint64, tag = "40")]
     pub expires_ms: u64,

@@ -191,6 +191,12 @@ tables! {
     Holder = 65: rows::Holder,
     /// The addresses of host names.
     Location = 66: rows::Location,
+    /// When directories and administrators last wrote an object.
+    LastWrite = 67: rows::LastWrite,
+    /// Failed requests of directories.
+    Provisioning = 68: rows::Provisioning,
+    /// Answers to shut-outs.
+    Suspension = 69: rows::Suspension,
 }
 
 /// A secondary index key of a row.

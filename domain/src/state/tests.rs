@@ -193,8 +193,12 @@ impl StoredReplica {
             ),
             11 => (self.directory(b), Body::CreateUser(user(a, c, true))),
             12 => {
-                let replace =
-                    Body::ReplaceUser(ReplaceUser { id: self.user(c), version: None, fields: user(a, d, flag) });
+                let replace = Body::ReplaceUser(ReplaceUser {
+                    id: self.user(c),
+                    version: None,
+                    keeps_active: false,
+                    fields: user(a, d, flag),
+                });
                 (self.directory(b), replace)
             }
             13 => (self.directory(b), Body::DeleteUser(DeleteUser { id: self.user(c), version: None })),

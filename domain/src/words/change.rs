@@ -122,6 +122,9 @@ fn phrase(action: &str, target: &str) -> Option<&'static str> {
         "enrol" | "join" => "enrol {}",
         "group.create" => "create group {}",
         "group.role" => "change the role of {}",
+        "directory.disconnect" => "disconnect directory {}",
+        "directory.dismiss" => "dismiss the failed requests of directory {}",
+        "directory.silence_limit" => "set the limit for silence of directory {}",
         "key.create" => "create a join token for {}",
         "leave" => "leave the cluster",
         "login" => match target {

@@ -40,5 +40,6 @@ commands! {
         CertificateIssued MoveConnector DeleteConnector AssignAddress ReportInventory SetMode ConfirmMode CutSessions
         PutCheckpointKey ReportRollback RecordAlerts RecordMail RecordSightings ChangeSync SetAutopilot GrantOffline
         ConfirmLogins AskLoginCode AnswerLoginCode ChangePasskeys UseAccount OrderCertificate PublishSigningKey ShareChallenge
-        MarkAudited ApproveDevice ChangePassword AddServerKey SwitchServerKey DropServerKey SettleNames Locate;
+        MarkAudited ApproveDevice ChangePassword AddServerKey SwitchServerKey DropServerKey SettleNames Locate
+        Suspend RecordProvisioning ChangeDirectory;
 }

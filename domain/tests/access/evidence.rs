@@ -125,7 +125,12 @@ impl History {
 }
 
 fn replace(id: selvedge_domain::Id, name: &str, active: bool) -> Body {
-    Body::ReplaceUser(ReplaceUser { id, version: None, fields: UserFields { active, ..testing::user(name) } })
+    Body::ReplaceUser(ReplaceUser {
+        id,
+        version: None,
+        keeps_active: false,
+        fields: UserFields { active, ..testing::user(name) },
+    })
 }
 
 fn regroup(user: selvedge_domain::Id, joins: bool) -> Body {

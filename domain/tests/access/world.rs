@@ -155,7 +155,10 @@ impl World {
             Step::PushUser(name) => _ = self.scim(directory(name), Body::CreateUser(testing::user(bare(name))))?,
             Step::ReplaceUser(name, new, active) => {
                 let fields = UserFields { active, ..testing::user(new) };
-                self.scim(directory(name), Body::ReplaceUser(ReplaceUser { id: user(name)?, version: None, fields }))?;
+                self.scim(
+                    directory(name),
+                    Body::ReplaceUser(ReplaceUser { id: user(name)?, version: None, keeps_active: false, fields }),
+                )?;
             }
             Step::DeletePushedUser(name) => {
                 self.scim(directory(name), Body::DeleteUser(DeleteUser { id: user(name)?, version: None }))?;

@@ -38,6 +38,7 @@ mod journal;
 mod kafka;
 mod keycloak;
 mod large_backup;
+mod leavers;
 mod lifecycle;
 mod line;
 mod log_services;

@@ -28,7 +28,7 @@ fn grant(deployment: &Deployment, connector: &str, applications: &[&str], period
     });
 }
 
-fn wait_until_served(deployment: &Deployment, count: usize) {
+pub fn wait_until_served(deployment: &Deployment, count: usize) {
     wait("offline access", || as_root(deployment, "status").matches("served for another").count() == count);
 }
 
@@ -37,7 +37,7 @@ fn as_root(deployment: &Deployment, words: &str) -> String {
 }
 
 /// `ann`'s client, and its ports for `shop` and for `wiki`.
-fn office() -> (Shop, PathBuf, SocketAddr, SocketAddr) {
+pub fn office() -> (Shop, PathBuf, SocketAddr, SocketAddr) {
     let mut shop = Shop::on(Deployment::for_failover(selvedge_e2e::binary()));
     shop.deployment.connector("connector", &["shop.internal", "wiki.internal"]);
     shop.deployment.apply_segments(&[("wiki", "wiki.internal", shop.app.port())]);

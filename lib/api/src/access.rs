@@ -131,6 +131,11 @@ pub struct DirectoryView {
     pub sync: Option<crate::sync::SyncStatus>,
     /// True for the local directory, whose users administrators invite.
     pub local: bool,
+    /// True if it has a SCIM token.
+    #[serde(default)]
+    pub has_token: bool,
+    /// Whether its SCIM requests succeed; null if it has never had a SCIM token.
+    pub provisioning: Option<crate::provisioning::ProvisioningStatus>,
 }
 
 /// Directories.

@@ -79,6 +79,9 @@ kinds! {
     ConnectorGroupUnused = "connector_group_unused", Connector, Visible;
     ConnectorOffline = "connector_offline", Connector, Masked;
     ConnectorWithoutGroup = "connector_without_group", Connector, Visible;
+    DirectorySilent = "directory_silent", Cluster, Visible;
+    DirectoryTokenRejected = "directory_token_rejected", Cluster, Visible;
+    DirectoryWritesFailed = "directory_writes_failed", Cluster, Visible;
     DiskFull = "disk_full", Broker, Visible;
     DiskSlow = "disk_slow", Broker, Masked;
     EdgeUnreachable = "edge_unreachable", Broker, Visible;
@@ -113,6 +116,8 @@ kinds! {
     ReleaseUnavailable = "release_unavailable", Broker, Visible;
     RootKeyOnBroker = "root_key_on_broker", Broker, Visible;
     RulesVersion = "rules_version", Cluster, Visible;
+    ShutOutHeld = "shut_out_held", Broker, Visible;
+    ShutOutRefused = "shut_out_refused", Cluster, Visible;
     SyncDuplicate = "sync_duplicate", Cluster, Visible;
     SyncFailing = "sync_failing", Cluster, Visible;
     SyncHeld = "sync_held", Cluster, Visible;

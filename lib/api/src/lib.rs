@@ -42,6 +42,7 @@ pub mod phones;
 pub mod portal_tokens;
 pub mod posture;
 pub mod problem;
+pub mod provisioning;
 pub mod publish;
 mod reading;
 pub mod receivers;

@@ -22,6 +22,9 @@ pub struct UserView {
     pub display_name: String,
     /// `active` in the directory.
     pub active: bool,
+    /// True if `active` is false because the directory asked for that during an outage, and has not repeated it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub suspended: bool,
     /// True if an administrator has disabled the user.
     pub disabled: bool,
     /// True if quarantined after a restore. The quarantine ends when the directory provisions the user again.
@@ -66,6 +69,8 @@ impl UserView {
             Some("disabled by an administrator")
         } else if self.expired {
             Some("expired")
+        } else if self.suspended {
+            Some("suspended by the directory during an outage")
         } else if !self.active {
             Some("disabled by the directory")
         } else {

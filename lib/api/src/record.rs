@@ -382,6 +382,9 @@ pub struct SessionClose {
     pub about: Option<About>,
     /// Why: `ended`, `revoked`, `lease_over`, ...
     pub why: String,
+    /// Position of the change that ended it, if one did.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub position: Option<Id>,
     /// The missing facts about the device, if it was cut for that.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub detail: String,
@@ -545,7 +548,7 @@ pub struct AdminChange {
     pub target: String,
     /// `done`, or the code of the refusal.
     pub outcome: String,
-    /// Why the token of a join was refused.
+    /// Why a SCIM request or the token of a join was refused, or where a shut-out came from.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
     /// Position after the change, if it is in the log.
@@ -570,6 +573,25 @@ pub struct AdminChange {
 }
 
 impl AdminChange {
+    /// The record of what became of a shut-out. Its action is that of the order, which is what a restore looks for.
+    pub fn of_shut_out(
+        shut_out: &selvedge_domain::shut_out::ShutOut,
+        state: &selvedge_domain::State,
+        outcome: &str,
+    ) -> Self {
+        let kind = shut_out.order().kind();
+        let broker = state.broker(shut_out.broker).map_or_else(|| shut_out.broker.to_string(), |row| row.name);
+        Self {
+            actor: shut_out.by.label.clone(),
+            actor_name: shut_out.by.name.clone(),
+            action: format!("{kind}.disable"),
+            target: format!("{kind}/{}", shut_out.subject),
+            outcome: outcome.to_owned(),
+            reason: format!("a shut-out that broker `{broker}` accepted without a quorum"),
+            ..Self::default()
+        }
+    }
+
     /// Divides the record into as many as its changes need.
     pub fn into_parts(mut self) -> Vec<Self> {
         let parts = selvedge_domain::audit::in_parts(std::mem::take(&mut self.changes));

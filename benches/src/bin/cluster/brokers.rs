@@ -430,7 +430,12 @@ impl Users {
 
     /// The command that sets another value of [`VALUE_BYTES`] for a user.
     pub fn change(&self, number: usize, n: u64) -> Body {
-        Body::ReplaceUser(ReplaceUser { id: self.ids[number], version: None, fields: fields(number, n) })
+        Body::ReplaceUser(ReplaceUser {
+            id: self.ids[number],
+            version: None,
+            keeps_active: false,
+            fields: fields(number, n),
+        })
     }
 }
 

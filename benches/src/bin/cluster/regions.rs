@@ -1,4 +1,4 @@
-//! The rate of SCIM changes that directories get from brokers in three regions, while a receiver gets their audit records.
+//! The latency and rate of SCIM changes that directories get from brokers in three regions, while a receiver gets their audit records.
 
 use std::fmt::Write as _;
 use std::net::Ipv4Addr;
@@ -10,6 +10,7 @@ use selvedge_benches::audit::{Changes, Sink};
 use selvedge_benches::machine::Moment;
 use selvedge_demo::link::Link;
 use selvedge_e2e::{Deployment, free_ports, wait};
+use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 
@@ -18,6 +19,7 @@ use crate::brokers::BROKERS;
 
 const ROUND_TRIPS_MS: [[u64; BROKERS]; BROKERS] = [[0, 90, 160], [90, 0, 220], [160, 220, 0]];
 const IN_FLIGHT: usize = 64;
+const SINGLE_CHANGES: usize = 21;
 const MEASURED: Duration = Duration::from_secs(60);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 const LAG_MAX: Duration = Duration::from_secs(5);
@@ -33,7 +35,9 @@ pub fn run(bin: &Path, runtime: &Runtime, findings: &mut Findings) -> anyhow::Re
     let changes = Changes::new(&deployment, IN_FLIGHT)?;
     let leader = deployment.leader();
     let mut slowest = f64::INFINITY;
+    let mut far_ms = 0.0_f64;
     for follower in (0..BROKERS).filter(|broker| *broker != leader) {
+        far_ms = far_ms.max(one_change_ms(&deployment, follower)?);
         wait("the receiver to catch up", || sink.is_quiet());
         let (rate, lag) = measure(&deployment, follower, &changes, &sink)?;
         let distance_ms = ROUND_TRIPS_MS[leader][follower];
@@ -44,8 +48,25 @@ pub fn run(bin: &Path, runtime: &Runtime, findings: &mut Findings) -> anyhow::Re
         slowest = slowest.min(rate);
     }
     ensure!(deployment.leader() == leader, "the leader has changed");
+    findings.key("scim_far_ms", far_ms, 0);
     findings.key("scim_per_s", slowest, 0);
     Ok(())
+}
+
+/// The median time of one PATCH at an idle broker, each on a new connection.
+fn one_change_ms(deployment: &Deployment, broker: usize) -> anyhow::Result<f64> {
+    let token = deployment.directory(&format!("single{broker}"));
+    let path = format!("/scim/v2/Users/{}", deployment.user(&token, "single@test.example"));
+    let mut times = Vec::new();
+    for number in 0..SINGLE_CHANGES {
+        let body = json!({ "Operations": [{ "op": "replace", "path": "displayName", "value": number.to_string() }] });
+        let begun = Moment::now();
+        let (status, _) = deployment.http(broker, "PATCH", &path, &token, Some(body));
+        ensure!(status == 200, "a change was answered with {status}");
+        times.push(begun.elapsed());
+    }
+    times.sort();
+    Ok(times[SINGLE_CHANGES / 2].as_secs_f64() * 1e3)
 }
 
 /// Makes the brokers, which must not run yet, reach each other through links that delay.

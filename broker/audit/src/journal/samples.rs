@@ -137,6 +137,7 @@ pub fn samples(now_ms: u64) -> Vec<Record> {
             session: session.clone(),
             about: Some(about.clone()),
             why: text("ended"),
+            position: Some(Id::new(1, 99)),
             detail: "posture `laptop`: `disk_encrypted` is `false`, but must be `true`".to_owned(),
             up_bytes: 1_024,
             down_bytes: 4_096,

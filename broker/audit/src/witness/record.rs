@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use selvedge_domain::State;
 use selvedge_domain::event::{Envelope, Event};
-use selvedge_domain::rows::{Directory, EnrolKey, Token, User};
+use selvedge_domain::rows::{Directory, EnrolKey, Suspension, Token, User};
 use selvedge_domain::state::Table;
 
 use crate::AdminChange;
@@ -58,7 +58,7 @@ pub(super) fn of(command: &[Envelope], state: &State) -> Option<AdminChange> {
         "directory" => state.by_id::<Directory>(id).map(|directory| directory.name),
         "enrolment" => state.by_id::<EnrolKey>(id).map(|key| key.name),
         "user" => state.by_id::<User>(id).map(|user| user.user_name),
-        _ => return None,
+        _ => return suspension(command, state),
     };
     let (action, target) = if login.is_some() { ("login".to_owned(), String::new()) } else { deed(command) };
     Some(AdminChange {
@@ -71,6 +71,21 @@ pub(super) fn of(command: &[Envelope], state: &State) -> Option<AdminChange> {
 
         ..AdminChange::default()
     })
+}
+
+/// Describes a command that has carried out a shut-out.
+fn suspension(command: &[Envelope], state: &State) -> Option<AdminChange> {
+    let answer_in = |envelope: &Envelope| {
+        let subject = match envelope.event.as_ref()? {
+            Event::UserPut(user) if !user.is_enabled() => user.id(),
+            Event::DevicePut(device) if device.disabled => device.id(),
+            _ => return None,
+        };
+        let mut row = state.by_id::<Suspension>(subject)?;
+        if row.answered_ms == envelope.time_ms { row.answers.pop() } else { None }
+    };
+    let shut_out = command.iter().find_map(answer_in)?.shut_out;
+    Some(AdminChange { position: command.last()?.id, ..AdminChange::of_shut_out(&shut_out, state, "done") })
 }
 
 /// Returns true for an expiry or a step of a rollout. No request causes those, so the record made here is the original.

@@ -82,7 +82,8 @@ impl Organisation {
                 );
             }
             2 => {
-                let replace = ReplaceUser { id: who, version: None, fields: user(a % USERS, c % 4 != 0) };
+                let replace =
+                    ReplaceUser { id: who, version: None, keeps_active: false, fields: user(a % USERS, c % 4 != 0) };
                 self.replica.done(self.replica.directory(), Body::ReplaceUser(replace));
             }
             _ => self.ask(who, b % (APPLICATIONS + 1), c),

@@ -55,8 +55,7 @@ async fn list(edge: &Arc<Edge>, end: &End) -> Result<Catalogue, &'static str> {
         return Err(OVERLOADED);
     }
     first_report::await_report(edge, end, |_| true).await;
-    let is_valid =
-        |caller: &Caller| caller.behind.is_none() && caller.check(&edge.ground.state(), edge.ground.now_ms()).is_ok();
+    let is_valid = |caller: &Caller| caller.behind.is_none() && edge.check_caller(caller, &edge.ground.state()).is_ok();
     let caller = end.caller.clone().filter(is_valid).ok_or("this device is not signed in")?;
     if !edge.ground.lease_open() && !edge.is_offline() {
         return Err("this broker has lost contact with the cluster");

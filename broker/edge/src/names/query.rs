@@ -136,7 +136,7 @@ async fn look_up(edge: &Arc<Edge>, caller: Option<Caller>, ask: &Query) -> Optio
 
 pub(super) fn valid_state(edge: &Edge, caller: &Caller) -> Option<Arc<State>> {
     let state = edge.ground.state();
-    (edge.ground.lease_open() && caller.check(&state, edge.ground.now_ms()).is_ok()).then_some(state)
+    (edge.ground.lease_open() && edge.check_caller(caller, &state).is_ok()).then_some(state)
 }
 
 /// What a name is about: itself, the domain of a service (`corp.example` for `_ldap._tcp.dc._msdcs.corp.example`), or an

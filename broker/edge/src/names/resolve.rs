@@ -93,7 +93,7 @@ pub(crate) async fn resolve(edge: Arc<Edge>, end: Arc<End>, ask: Resolve) {
 pub(super) fn needs_lease(edge: &Edge, caller: Option<&Caller>, hosts: impl IntoIterator<Item = Host>) -> bool {
     let Some(caller) = caller.filter(|_| !edge.ground.lease_open()) else { return false };
     let state = edge.ground.state();
-    caller.check(&state, edge.ground.now_ms()).is_ok()
+    edge.check_caller(caller, &state).is_ok()
         && hosts.into_iter().any(|host| reach(edge, &state, caller, &host).segments().next().is_some())
 }
 
@@ -158,7 +158,7 @@ enum Lookup {
 fn address(edge: &Arc<Edge>, caller: &Caller, host: &str, wants_number: bool) -> Lookup {
     let state = edge.ground.state();
     let Ok(host) = Host::parse(host) else { return Lookup::NoSuchName };
-    let (Host::Name(name), Ok(())) = (&host, caller.check(&state, edge.ground.now_ms())) else {
+    let (Host::Name(name), Ok(())) = (&host, edge.check_caller(caller, &state)) else {
         return Lookup::NoSuchName;
     };
     let has_lease = edge.ground.lease_open();
@@ -329,7 +329,7 @@ pub(crate) async fn explain(edge: Arc<Edge>, end: Arc<End>, ask: Why) {
 /// Returns true if the user could use a name, but it does not exist.
 async fn is_missing(edge: &Edge, end: &End, host: &str) -> bool {
     let (Some(caller), Ok(host)) = (&end.caller, Host::parse(host)) else { return false };
-    if !edge.ground.lease_open() || caller.check(&edge.ground.state(), edge.ground.now_ms()).is_err() {
+    if !edge.ground.lease_open() || edge.check_caller(caller, &edge.ground.state()).is_err() {
         return false;
     }
     let reach = reach(edge, &edge.ground.state(), caller, &host);
@@ -341,7 +341,7 @@ async fn is_missing(edge: &Edge, end: &End, host: &str) -> bool {
 async fn requested(edge: &Edge, end: &End, ask: &Why) -> Option<String> {
     let caller = end.caller.clone().filter(|_| ask.request_approval && edge.ground.lease_open())?;
     let caller = &if ask.exit.is_empty() { caller } else { caller.through_exit(&edge.ground.state(), &ask.exit) };
-    caller.check(&edge.ground.state(), edge.ground.now_ms()).ok()?;
+    edge.check_caller(caller, &edge.ground.state()).ok()?;
     let (host, port) = (Host::parse(&ask.host).ok()?, u16::try_from(ask.port).ok()?);
     approval::request(edge, caller, &Endpoint { host, port, transport: Transport::Tcp }, ask).await
 }
@@ -350,7 +350,7 @@ async fn requested(edge: &Edge, end: &End, ask: &Why) -> Option<String> {
 fn why(edge: &Edge, end: &End, ask: &Why) -> String {
     let Some(caller) = &end.caller else { return "this device is not signed in: sign in first".into() };
     let state = edge.ground.state();
-    if caller.check(&state, edge.ground.now_ms()).is_err() {
+    if edge.check_caller(caller, &state).is_err() {
         return "sign in again (`selvedge client login`): the sign-in or the device is no longer valid".into();
     }
     if caller.device.is_some_and(|device| awaits_approval(&state, device)) {

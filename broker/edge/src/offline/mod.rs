@@ -5,6 +5,7 @@
 
 mod grants;
 mod orders;
+mod shut_outs;
 pub mod window;
 
 use std::io;
@@ -24,6 +25,8 @@ use selvedge_proto::{jobs, private_file, state_file};
 use crate::{Edge, metrics};
 pub(crate) use grants::{answer, prepare};
 pub use orders::{OfflineApplication, OfflineOrder, OfflineStatus, OrderError};
+use shut_outs::ShutOuts;
+pub use shut_outs::stored_shut_outs;
 use window::{NotOffline, ORDERS_LIFE_MS, Window};
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
@@ -35,6 +38,7 @@ const AGREEMENT_LIFE: Duration = Duration::from_secs(3);
 pub(crate) struct Offline {
     pub(crate) floor: Mutex<Floor>,
     window: Mutex<Window>,
+    shut_outs: ShutOuts,
     /// Locked while it is written, so that an older window cannot overtake a newer one.
     file: Mutex<Option<PathBuf>>,
     /// The boot clock at root's last order, or when the lease was last missing.
@@ -46,9 +50,17 @@ pub(crate) struct Offline {
 }
 
 impl Offline {
-    pub(crate) fn open(file: PathBuf) -> Self {
-        let window = state_file::or_report(state_file::json(&file, state_file::REBUILT)).unwrap_or_default();
+    pub(crate) fn open(file: PathBuf, state: &State) -> Self {
+        let mut window: Window =
+            state_file::or_report(state_file::json(&file, state_file::REBUILT)).unwrap_or_default();
+        let node_dir = file.with_file_name("");
+        let stored = state_file::or_report(stored_shut_outs(&node_dir).map(Some));
+        // Nothing says any more who must stay out.
+        if stored.is_none() {
+            window.leased = None;
+        }
         Self {
+            shut_outs: ShutOuts::new(&node_dir, state, stored.unwrap_or_default()),
             floor: Mutex::default(),
             window: Mutex::new(window),
             file: Mutex::new(Some(file)),

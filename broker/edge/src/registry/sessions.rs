@@ -80,6 +80,8 @@ pub(crate) struct Session {
     pub(crate) carried: AtomicBool,
     route: Mutex<Route>,
     code: OnceLock<SessionCode>,
+    /// Position of the change for which it was cut.
+    pub(crate) cut_by: OnceLock<Id>,
     lacking: OnceLock<(String, String)>,
     reported: OnceLock<SessionCode>,
     /// How long each phase took, once data can flow.
@@ -156,6 +158,7 @@ impl Session {
             code: OnceLock::new(),
             dialled: OnceLock::new(),
             resolved: Mutex::default(),
+            cut_by: OnceLock::new(),
             lacking: OnceLock::new(),
             denied_address: OnceLock::new(),
             blocked_by: OnceLock::new(),

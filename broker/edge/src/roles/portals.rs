@@ -166,7 +166,7 @@ fn is_served_offline(edge: &Edge, end: &End, visit: &Visit) -> Option<bool> {
         VisitPurpose::Phone => Some(edge.is_offline()),
         VisitPurpose::Identify => {
             let (caller, state) = (edge.visitor(end, &visit.source, &visit.grant).ok()?, edge.ground.state());
-            caller.check(&state, edge.ground.now_ms()).ok()?;
+            edge.check_caller(&caller, &state).ok()?;
             let endpoint = caller.application(&state)?.endpoint(&state).ok()?;
             let segment = state.by_id(edge.decide(&state, &caller, &endpoint).ok()?.segment?)?;
             Some(edge.serves_offline(&state, &segment, caller.principal))
@@ -181,7 +181,7 @@ async fn visited(edge: &Edge, end: &End, visit: &Visit) -> Result<VisitAnswer, S
     }
     let (caller, state) = (edge.visitor(end, &visit.source, &visit.grant)?, edge.ground.state());
     let visiting = caller.visiting.as_ref().ok_or(INVALID)?;
-    let standing = caller.check(&state, edge.ground.now_ms());
+    let standing = edge.check_caller(&caller, &state);
     let Credential::Login(login) = visiting.credential else {
         let visitor = standing.and_then(|()| program_visitor(&state, &caller).ok_or(SessionCode::Refused));
         if let Err(code) = visitor {

@@ -183,6 +183,7 @@ pub(crate) async fn carry(edge: &Arc<Edge>, end: &Arc<End>, open: &Open, admitte
     drop(entered);
     let closed = SessionClose {
         session: session.name(),
+        position: session.cut_by.get().copied(),
         about: Some(about),
         why: why.to_owned(),
         detail: session.lacking().map(|(detail, _)| detail.clone()).unwrap_or_default(),

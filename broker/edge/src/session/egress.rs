@@ -230,6 +230,7 @@ fn absolute_ms(state: &State, session: &Session) -> u64 {
 fn close(edge: &Edge, session: &Session, about: About, why: &str) {
     let closed = SessionClose {
         session: session.name(),
+        position: session.cut_by.get().copied(),
         about: Some(about),
         why: why.to_owned(),
         detail: String::new(),

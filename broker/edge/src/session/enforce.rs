@@ -1,6 +1,7 @@
 //! Enforces a change: affected sessions are re-evaluated, and refused ones are cut, before the position advances.
 
-use std::collections::BTreeSet;
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -10,6 +11,7 @@ use selvedge_domain::affected::Affected;
 use selvedge_domain::command::Subject;
 use selvedge_domain::event::{Envelope, Event};
 use selvedge_domain::policy::Principal;
+use selvedge_domain::revoking::revokes;
 use selvedge_domain::rows::{Connector, Gateway};
 use selvedge_domain::{Id, State};
 use selvedge_proto::clock::boot_ms;
@@ -52,7 +54,7 @@ impl Enforcer for Hook {
     }
 
     fn replaced(&self, state: &Arc<State>) -> Confirmation {
-        self.edge()?.enforce_touched(state, &Touched { all: true, ..Touched::default() }, true)
+        self.edge()?.enforce_touched(state, &Touched { all: true, ..Touched::default() }, true, &[])
     }
 
     fn is_idle(&self) -> bool {
@@ -81,15 +83,24 @@ impl Edge {
         };
         let events = Vec::from_iter(events);
         self.offline.floor.lock().follow(state, &events);
-        let mut affected = Affected::by(state, events.into_iter().filter(|envelope| !is_ignored(envelope)));
+        let affected = self.affected(state, events.iter().copied().filter(|envelope| !is_ignored(envelope)));
+        if let Some(groups) = &affected.connector_groups {
+            self.wake_machines(state, groups);
+        }
+        let ends = affected.revokes;
+        self.enforce_touched(state, &self.touched(affected), ends, &events)
+    }
+
+    fn affected<'a>(&self, state: &State, events: impl IntoIterator<Item = &'a Envelope>) -> Affected {
+        let mut affected = Affected::by(state, events);
         if affected.needs_indexes() {
             let indexes = self.decider.indexes(state);
             affected.complete(state, &indexes.segments, &indexes.policies);
         }
-        if let Some(groups) = &affected.connector_groups {
-            self.wake_machines(state, groups);
-        }
-        let Affected { all, principals, identities, certificates, revokes, .. } = affected;
+        affected
+    }
+
+    fn touched(&self, Affected { all, principals, identities, certificates, .. }: Affected) -> Touched {
         let mut touched = Touched { all, principals, presenters: certificates, connectors: BTreeSet::new() };
         for identity in identities {
             if let Subject::Connector(id) = identity {
@@ -99,10 +110,33 @@ impl Edge {
                 touched.presenters.extend(id.map(|id| id.to_string()));
             }
         }
-        self.enforce_touched(state, &touched, revokes)
+        touched
     }
 
-    fn enforce_touched(self: &Arc<Self>, state: &Arc<State>, touched: &Touched, ends: bool) -> Confirmation {
+    /// For each session that one of these changes may have ended, the position of the first such change.
+    fn causes(&self, state: &State, events: &[&Envelope]) -> BTreeMap<u128, Id> {
+        let mut causes = BTreeMap::new();
+        let reads_attributes = self.decider.indexes(state).policies.reads_attributes();
+        for command in events.split_inclusive(|envelope| envelope.last) {
+            if let Some(position) = command.last().and_then(|last| last.id)
+                && revokes(state, command, reads_attributes)
+            {
+                let touched = self.touched(self.affected(state, command.iter().copied()));
+                for session in self.sessions.touched(&touched) {
+                    causes.entry(session.id).or_insert(position);
+                }
+            }
+        }
+        causes
+    }
+
+    fn enforce_touched(
+        self: &Arc<Self>,
+        state: &Arc<State>,
+        touched: &Touched,
+        ends: bool,
+        events: &[&Envelope],
+    ) -> Confirmation {
         self.recent_states.push(state, &self.decider, touched, self.ground.now_ms());
         if ends {
             // An end may have attached in a later state than the one that is being enforced.
@@ -126,8 +160,17 @@ impl Edge {
         metrics::judged(sessions.len());
         // The newest state is at least as strict as the one that is being enforced.
         let newest = self.ground.state();
-        let mut cut: Vec<Arc<Session>> =
-            sessions.into_iter().filter(|session| self.judge_again(session, &newest, false)).collect();
+        let causes = LazyCell::new(|| self.causes(state, events));
+        let mut cut = Vec::new();
+        for session in sessions {
+            let Some(code) = self.refusal(&session, &newest, false) else { continue };
+            // A snapshot does not say which change it was.
+            if !events.is_empty() && !session.cut.is_cancelled() {
+                session.cut_by.get_or_init(|| causes.get(&session.id).copied().unwrap_or(newest.position()));
+            }
+            session.cut_for(code);
+            cut.push(session);
+        }
         // Sessions that are not carried yet check for a cut between setting `carried` and their first byte.
         cut.retain(|session| session.carried.load(Ordering::Acquire));
         if cut.is_empty() {

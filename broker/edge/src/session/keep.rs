@@ -120,6 +120,7 @@ pub(crate) async fn finish(edge: &Arc<Edge>, entered: Entered, about: About, set
     let (up_bytes, down_bytes) = if is_counted { session.leg.payload() } else { session.bytes() };
     let closed = SessionClose {
         session: session.name(),
+        position: session.cut_by.get().copied(),
         about: Some(about),
         why: ending.why.to_owned(),
         detail: session.lacking().map(|(detail, _)| detail.clone()).unwrap_or_default(),

@@ -26,7 +26,12 @@ async fn a_disabled_user_loses_the_live_session_before_enforce_returns() {
     let mut client = broker.attach(&broker.client, 1).await;
     let mut hop = open_echo(&broker, &mut client).await;
 
-    let change = Body::ReplaceUser(ReplaceUser { id: broker.user, version: None, fields: user_fields(false) });
+    let change = Body::ReplaceUser(ReplaceUser {
+        id: broker.user,
+        version: None,
+        keeps_active: false,
+        fields: user_fields(false),
+    });
     let changes = broker.ground.apply(broker.directory.clone(), change).1;
     let confirmed = broker.enforce(changes).await.expect("a session was cut");
     assert!(broker.edge.sessions().is_empty());

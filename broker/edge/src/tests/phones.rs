@@ -109,7 +109,7 @@ impl Setup {
 
 fn replace_user(id: Id, active: bool) -> Body {
     let fields = UserFields { external_id: "id-ann".into(), ..user_fields(active) };
-    Body::ReplaceUser(ReplaceUser { id, version: None, fields })
+    Body::ReplaceUser(ReplaceUser { id, version: None, keeps_active: false, fields })
 }
 
 /// Returns the portal group's public key.

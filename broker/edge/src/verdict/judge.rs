@@ -61,7 +61,7 @@ impl Edge {
         if self.is_removed(state) {
             return Err(Refusal::Removed);
         }
-        session.caller.check(state, self.ground.now_ms()).map_err(Refusal::Caller)?;
+        self.check_caller(&session.caller, state).map_err(Refusal::Caller)?;
         if state.row::<CutSession>(&session.id.to_be_bytes()).is_some() {
             return Err(Refusal::Caller(SessionCode::ClosedByAdmin));
         }
@@ -193,12 +193,17 @@ impl Edge {
 
     /// Re-evaluates a session, and cuts it if it is refused. Returns true if it was cut.
     pub(crate) fn judge_again(&self, session: &Session, state: &State, because_of_time: bool) -> bool {
-        let code = match self.judge(session, state) {
+        self.refusal(session, state, because_of_time).map(|code| session.cut_for(code)).is_some()
+    }
+
+    /// Re-evaluates a session, and returns the reason for which it must be cut.
+    pub(crate) fn refusal(&self, session: &Session, state: &State, because_of_time: bool) -> Option<SessionCode> {
+        Some(match self.judge(session, state) {
             Ok(verdict) => match carrier(session, verdict.segment, state, &self.region) {
                 Ok(()) => {
                     verdict.segment.into_iter().for_each(|segment| session.set_segment(segment));
                     session.leg.judged.notify_one();
-                    return false;
+                    return None;
                 }
                 Err(code) => code,
             },
@@ -222,9 +227,7 @@ impl Edge {
                 | Reason::Restored => SessionCode::Revoked,
                 _ => SessionCode::PolicyChanged,
             },
-        };
-        session.cut_for(code);
-        true
+        })
     }
 }
 

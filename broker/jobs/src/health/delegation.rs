@@ -167,7 +167,10 @@ mod tests {
         };
         assert_eq!(warned(&mut replica, put("ann")), "");
         let fields = selvedge_domain::testing::user("bea");
-        replica.done(replica.directory(), Body::ReplaceUser(ReplaceUser { id, version: None, fields }));
+        replica.done(
+            replica.directory(),
+            Body::ReplaceUser(ReplaceUser { id, version: None, keeps_active: false, fields }),
+        );
         let successor = replica.user("ann");
         assert!(
             warned(&mut replica, put("demo/ann")).contains("`demo/ann` still means the lead who is now called `bea`")

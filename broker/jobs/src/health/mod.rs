@@ -20,6 +20,7 @@ pub mod phones;
 pub mod placement;
 pub mod readmissions;
 mod routing;
+mod shut_outs;
 mod slow;
 pub mod unresolved;
 
@@ -68,6 +69,7 @@ fn examine(context: &JobsContext, of_others: Vec<Finding>) -> Health {
     if let Some(finding) = rolled_back(&state).or_else(|| cut_off(context, &broker)) {
         let mut findings = [vec![finding], slow::findings(&state, context.cluster.troubles())].concat();
         slow::advise_by_cause(&mut findings);
+        findings.extend(shut_outs::held(context, &state, &broker));
         return Health { healthy: false, broker, findings, notes: Vec::new() };
     }
     let (mut findings, mut notes) = of_cluster(context, &state, &status);
@@ -146,6 +148,8 @@ pub(crate) fn of_cluster(context: &JobsContext, state: &Applied, status: &Status
     findings.extend(invalid_objects(state));
     findings.extend(names::findings(state));
     findings.extend(selvedge_broker_scim::sync::health::findings(&context.scim, state));
+    findings.extend(selvedge_broker_scim::provisioning::findings(&context.scim, state));
+    findings.extend(shut_outs::refused(state));
     findings.extend(crate::updates::findings(state));
     findings.extend(crate::updates::stalls(state, status.now_ms));
     findings.extend(access::findings(context, state, status));

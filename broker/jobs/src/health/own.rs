@@ -38,6 +38,7 @@ pub(crate) fn findings(context: &JobsContext) -> Vec<Finding> {
     let examine = |receiver| of_receiver(&state, &context.exporter, &receiver, broker, status.now_ms);
     let mut findings = Vec::from_iter(state.rows().flat_map(examine));
     findings.extend(crate::notify::findings(context, broker));
+    findings.extend(super::shut_outs::held(context, &state, broker));
     findings.extend(context.release_status.findings.lock().values().cloned());
     findings.extend(crate::ca::health::root_key_finding(context, broker));
     if let Some(skew) = selvedge_cluster::Skew::of(context.cluster.now_ms(), context.cluster.wall_ms()) {

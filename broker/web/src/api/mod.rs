@@ -101,6 +101,9 @@ pub fn routes() -> Vec<Described> {
         entry(Read, routes!(access::list_directories)),
         entry(Manage, routes!(access::put_directory)),
         entry(Manage, routes!(directories::test)),
+        entry(Manage, routes!(people::provisioning::disconnect)),
+        entry(Manage, routes!(people::provisioning::dismiss)),
+        entry(Manage, routes!(people::provisioning::set_silence_limit)),
         entry(Read, routes!(sync::show)),
         entry(Manage, routes!(sync::confirm)),
         entry(Manage, routes!(sync::stop)),
@@ -134,7 +137,7 @@ pub fn routes() -> Vec<Described> {
         entry(Enrol, routes!(made::adopt)),
         entry(Read, routes!(logins::list)),
         entry(Disable, routes!(logins::sign_out)),
-        entry(Disable, routes!(disabling::disable)),
+        shuts_out(entry(Disable, routes!(disabling::disable))),
         entry(Disable, routes!(disabling::enable)),
         entry(Read, routes!(machines::devices::devices)),
         entry(Disable, routes!(machines::devices::approve)),
@@ -155,7 +158,7 @@ pub fn routes() -> Vec<Described> {
         entry(Read, routes!(agents::list)),
         entry(Manage, routes!(agents::set_mode)),
         entry(Manage, routes!(agents::confirm)),
-        entry(Manage, routes!(ends::revoke)),
+        shuts_out(entry(Manage, routes!(ends::revoke))),
         entry(Manage, routes!(ends::move_connector)),
         entry(Manage, routes!(deleting::delete_connector)),
         entry(Manage, routes!(deleting::delete_gateway)),
@@ -238,6 +241,14 @@ fn for_leads(mut described: Described) -> Described {
 fn cut_off(mut described: Described) -> Described {
     if let Need::Permission(permission) = described.route.need {
         described.route.need = Need::PermissionWhenCutOff(permission);
+    }
+    described
+}
+
+/// Also serves the route without a quorum. The handler must use `BrokerContext::shutting_out`.
+fn shuts_out(mut described: Described) -> Described {
+    if let Need::Permission(permission) = described.route.need {
+        described.route.need = Need::PermissionToShutOut(permission);
     }
     described
 }

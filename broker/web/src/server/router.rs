@@ -16,6 +16,7 @@ use selvedge_broker_context::{Problem, REQUESTS_REFUSED_TOTAL, rejection};
 use selvedge_broker_core::overload::Work;
 use selvedge_broker_identity::login;
 use selvedge_broker_scim as scim;
+use selvedge_broker_scim::provisioning::{Failure, Observed};
 use selvedge_cluster::Mode;
 use tower::ServiceExt as _;
 
@@ -189,12 +190,14 @@ async fn admit(State(guard): State<Guard>, mut request: Request, next: Next) -> 
             {
                 return (guard.shape)(problem);
             }
+            let is_cut_off = caller.as_ref().is_some_and(|caller| caller.is_cut_off);
             if let Some(caller) = caller {
                 request.extensions_mut().insert(caller);
             }
             request.extensions_mut().insert(guard.limit);
             request.extensions_mut().insert(BodyDigest::default());
             let read = match guard.read.filter(|_| method == Method::GET || method == Method::HEAD) {
+                Some(_) if is_cut_off => return (guard.shape)(Problem::cut_off()),
                 Some(_) if is_stale => match Reading::stale(&guard.context).await {
                     Ok(read) => Some(read),
                     Err(problem) => return (guard.shape)(problem),
@@ -230,6 +233,7 @@ async fn every_request(State(context): State<Arc<Context>>, request: Request, ne
     let is_for_programs = ["api", "scim", "enrol"].contains(&surface) || request.uri().path().starts_with("/login/v1/");
     let (method, uri) = (request.method().clone(), request.uri().clone());
     let viewer = no_quorum::Viewer::of(&request);
+    let observed = if surface == "scim" { Observed::request(&request) } else { None };
     let mut response = if let Err(problem) = old_builds::check(uri.path(), request.headers()) {
         shape(problem)
     } else if context.cluster.state().cluster().is_none() {
@@ -258,6 +262,10 @@ async fn every_request(State(context): State<Arc<Context>>, request: Request, ne
         ::metrics::counter!(REQUESTS_REFUSED_TOTAL, "reason" => "busy").increment(1);
         shape(Problem::unavailable("busy", "too many concurrent requests"))
     };
+    if let Some(observed) = observed {
+        let (status, failure) = (response.status(), Failure::of(&response));
+        observed.answered(&context.scim, status, failure).await;
+    }
     if accepts_pages && !is_for_programs {
         response = login::as_page(response, surface == "console").await;
     }

@@ -20,6 +20,7 @@ mod overload;
 mod phone_access;
 mod phone_pages;
 mod provider_logout;
+mod provisioning;
 mod random_verdicts;
 mod read;
 mod readmission;
@@ -64,7 +65,7 @@ async fn nothing_is_served_before_a_cluster_exists() {
     for path in ["/api/v1/cluster", "/scim/v2/Users", "/enrol/v1", "/", "/api/v1/tokens"] {
         for method in ["GET", "POST"] {
             let got = server.call(method, path, OWNER, json!({})).await;
-            assert_eq!(got.status, StatusCode::SERVICE_UNAVAILABLE, "{method} {path}");
+            assert_eq!(got.status.as_u16(), if path.starts_with("/scim/") { 429 } else { 503 }, "{method} {path}");
             assert!(got.headers.contains_key(header::RETRY_AFTER));
         }
     }
@@ -73,7 +74,9 @@ async fn nothing_is_served_before_a_cluster_exists() {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_route_requires_its_credential() {
     let server = Server::new().await;
-    let directory = server.directory("corp").await;
+    server.directory("corp").await;
+    // One of the routes disconnects `corp`.
+    let directory = server.directory("other").await;
     let tokens = [
         ("", AdminRole::Unspecified),
         (&*directory, AdminRole::Unspecified),
@@ -89,7 +92,9 @@ async fn every_route_requires_its_credential() {
         let item = described.paths.paths.values().next().unwrap();
         let methods = [(&item.get, "GET"), (&item.post, "POST"), (&item.put, "PUT"), (&item.delete, "DELETE")];
         let needed = match described.route.need {
-            Need::Permission(needed) | Need::PermissionWhenCutOff(needed) => Some(needed),
+            Need::Permission(needed) | Need::PermissionWhenCutOff(needed) | Need::PermissionToShutOut(needed) => {
+                Some(needed)
+            }
             Need::PermissionOrLead(needed) | Need::PermissionOrLeadWhenCutOff(needed) => Some(needed),
             Need::Anybody => None,
             _ => panic!("every API route requires a credential"),
@@ -113,7 +118,7 @@ async fn every_route_requires_its_credential() {
     }
     assert!(asked > 100, "{asked}");
     for route in selvedge_broker_scim::routes() {
-        assert_eq!(route.need, Need::Directory);
+        assert!(matches!(route.need, Need::Directory | Need::DirectoryWhenCutOff));
         let path = route.path.replace("{id}", "1-1");
         for (token, expected) in [("", 401), ("svt_guess", 401), (OWNER, 403)] {
             let method = if path.ends_with(".search") || path.ends_with("preview") { "POST" } else { "GET" };

@@ -1,6 +1,7 @@
 //! Offline access under seeded partitions and clock faults. See the README for what is real and what is modelled.
 
 mod machines;
+mod shut_outs;
 mod world;
 
 use rand::RngExt as _;

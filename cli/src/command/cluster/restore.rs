@@ -183,7 +183,7 @@ async fn begin(
             "cluster_id": restored.cluster_id, "pin": restored.pin, "node": restored.begun.node.to_string(),
             "from": restored.begun.from.to_string(), "position": restored.begun.position.to_string(),
             "epoch": restored.begun.position.epoch, "held": restored.holds, "survivors": restored.survivors,
-            "revoked_beyond": beyond.revoked.len(), "disabled_beyond": beyond.disabled.len() + beyond.barred.len() + beyond.bars.len() + beyond.reset.len(),
+            "revoked_beyond": beyond.revoked.len(), "disabled_beyond": beyond.disabled.len() + beyond.barred.len() + beyond.bars.len() + beyond.reset.len() + beyond.shut_outs.len(),
             "token": token, "token_file": file, "changes_to_repeat": changes_to_repeat(&restored),
             "time_ms": restored.time_ms, "problems": restored.problems,
             "left_out": restored.left_out, "open_connectors": open_connectors(&restored),
@@ -250,8 +250,10 @@ fn show(restored: &Restored, of: &OfBroker, token: Option<&str>) -> anyhow::Resu
         restored.begun.node
     ))?;
     let beyond = &restored.beyond;
-    let (revoked, disabled) =
-        (beyond.revoked.len(), beyond.disabled.len() + beyond.barred.len() + beyond.bars.len() + beyond.reset.len());
+    let (revoked, disabled) = (
+        beyond.revoked.len(),
+        beyond.disabled.len() + beyond.barred.len() + beyond.bars.len() + beyond.reset.len() + beyond.shut_outs.len(),
+    );
     if revoked + disabled > 0 {
         output::line(format_args!("later     {revoked} revoked, {disabled} disabled or deleted"))?;
     }

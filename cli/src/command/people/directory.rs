@@ -9,8 +9,8 @@ use selvedge_api::access::{DirectoryList, DirectoryMade, DirectoryView, NewDirec
 use selvedge_domain::spec::Kind;
 use serde_json::json;
 
-use super::directory_sync;
 use super::keys::secret;
+use super::{directory_provisioning, directory_sync};
 use crate::api::{Client, Wait};
 use crate::args::Global;
 use crate::command::policy::object;
@@ -31,7 +31,7 @@ pub enum Command {
     /// List directories
     #[command(arg = output::json_flag())]
     List,
-    /// Show a directory, with the last run of its sync
+    /// Show a directory, with its failed SCIM requests and the last run of its sync
     Show(Show),
     /// Copy users and groups from Active Directory, LDAP or Google Workspace
     ///
@@ -42,6 +42,12 @@ pub enum Command {
     Confirm(directory_sync::Confirm),
     /// Stop reporting that a retired sync is late; the directory's users, groups and token remain
     ForgetSync(Show),
+    /// Dismiss a directory's failed SCIM requests without repeating them; review them first with `show`
+    Dismiss(Show),
+    /// Report a directory that sends no successful SCIM request for longer than a limit
+    SilenceLimit(directory_provisioning::SetSilenceLimit),
+    /// Revoke a directory's SCIM token; its users and groups remain, and keep their access
+    Disconnect(Show),
     /// Remove a directory's SSO settings, which signs its users out; its users, groups and SCIM token remain
     Delete(object::Delete),
     /// Test a directory's SSO settings against its identity provider; exits with 1 if they fail
@@ -81,12 +87,12 @@ async fn test(client: &Client, name: &str) -> anyhow::Result<ExitCode> {
 
 async fn show(client: &Client, args: Show) -> anyhow::Result<ExitCode> {
     let directory = lookup::find::<DirectoryView>(client, &args.name).await?;
-    match &directory.sync {
-        Some(status) if !output::is_json() => {
-            output::details(&DirectoryView { sync: None, ..DirectoryView::clone(&directory) })?;
-            directory_sync::print_status(&directory.id, status)?;
-        }
-        _ => output::details(&directory)?,
+    if output::is_json() {
+        output::details(&directory)?;
+    } else {
+        output::details(&DirectoryView { sync: None, provisioning: None, ..DirectoryView::clone(&directory) })?;
+        directory.provisioning.iter().try_for_each(directory_provisioning::print_status)?;
+        directory.sync.iter().try_for_each(|status| directory_sync::print_status(&directory.id, status))?;
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -97,13 +103,16 @@ pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<Exi
         Command::Sync(args) => Box::pin(args.run()).await,
         Command::Confirm(args) => args.run(&client()?).await,
         Command::ForgetSync(args) => directory_sync::forget(&client()?, args).await,
+        Command::Dismiss(args) => directory_provisioning::dismiss(&client()?, args).await,
+        Command::SilenceLimit(args) => args.run(&client()?).await,
+        Command::Disconnect(args) => directory_provisioning::disconnect(&client()?, args).await,
         Command::Show(args) => show(&client()?, args).await,
         Command::Delete(mut args) => {
             let directory = lookup::find::<DirectoryView>(&client()?, &args.name).await?;
             args.name.clone_from(&directory.name);
             anyhow::ensure!(
                 directory.issuer.is_some(),
-                "directory `{}` has no SSO settings to remove; to invalidate its SCIM token, create it again",
+                "directory `{}` has no SSO settings to remove; to revoke its SCIM token, run `selvedge directory disconnect`",
                 args.name
             );
             args.run(Kind::Directory, global).await
@@ -123,9 +132,18 @@ pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<Exi
             let answer: Verbatim<DirectoryList> = client()?.read("/api/v1/directories", &[]).await?;
             let row = |it: &DirectoryView| {
                 let sync = it.sync.as_ref().map(directory_sync::summary);
-                output::cells![it.id, it.name, it.users, it.groups, it.generation, it.issuer, sync]
+                output::cells![
+                    it.id,
+                    it.name,
+                    it.users,
+                    it.groups,
+                    it.generation,
+                    it.issuer,
+                    sync,
+                    directory_provisioning::summary(it)
+                ]
             };
-            let headers = ["id", "name", "users", "groups", "generation", "identity provider", "sync"];
+            let headers = ["id", "name", "users", "groups", "generation", "identity provider", "sync", "scim"];
             output::list(&answer, &headers, row)?;
             Ok(ExitCode::SUCCESS)
         }

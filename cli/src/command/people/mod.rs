@@ -3,6 +3,7 @@
 pub mod account;
 pub mod delegation;
 pub mod directory;
+pub(super) mod directory_provisioning;
 pub(super) mod directory_sync;
 pub(super) mod end_date;
 pub mod group;

@@ -24,6 +24,7 @@ events! {
         created_ms: u64, modified_ms: u64, vouched_epoch: u32,
         disabled: bool => "Disabled by an administrator, whatever `active` says.",
         sign_outs: u64 => "How often `generation` was raised only to sign the user out.",
+        suspended: Option<bool> = r.suspended.then_some(true) => "True while `active` is false only because of a shut-out, otherwise null.",
         expires_ms: Option<u64> = end_date::given(r.expires_ms) => "End date.",
         expired: Option<bool> = r.expired.then_some(true) => "True once the end date has passed, otherwise null.",
         membership_ends: Vec<EventMembershipEnd> = list::<_, EventMembershipEnd>(&r.membership_ends) => "End dates of memberships, including past ones.",
@@ -75,6 +76,7 @@ events! {
         login: Option<Box<spec::Directory>> => "Its identity provider.",
         token_made_by: Option<String> = maker(&r.token_maker) => "Who created its SCIM token.",
         sync: Option<Box<rows::DirectorySync>> => "Set while `selvedge directory sync` is expected to run.",
+        silence_limit_s: Option<u32> = (r.silence_limit_s != 0).then_some(r.silence_limit_s) => "Longer silence is a health finding.",
     }
     /// The credentials of a local user changed.
     "account.put" AccountPut(r: rows::Account) {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::secret;
 use crate::command::{Disabled, PutBroker, Rejected, RejectedCode, Release, Subject};
 use crate::decide::machines::readmission;
-use crate::decide::people::{access, account, bar};
+use crate::decide::people::{access, account, bar, suspension};
 use crate::decide::{Draft, check_secret, cluster, forget_all, invalid};
 use crate::enrolled::Enrolled;
 use crate::event::{Deleted, EpochBegan, Event, MembersChanged};
@@ -51,6 +51,8 @@ pub struct Beyond {
     pub disabled: Vec<Id>,
     /// Users and devices that an administrator disabled.
     pub barred: Vec<Disabled>,
+    /// Shut-outs that brokers still held.
+    pub shut_outs: Vec<crate::shut_out::ShutOut>,
     /// Users whom the state lacks, and who were disabled or got an end date.
     pub bars: Vec<Bar>,
     /// The names that users and groups have had.
@@ -145,8 +147,7 @@ pub(crate) fn void_tokens(draft: &mut Draft) {
     let directories: Vec<Directory> = draft.state.rows::<Directory>().collect();
     for directory in directories {
         let directory = crate::decide::people::sync::unconfirmed(directory);
-        let generation = directory.generation + 1;
-        draft.emit(Event::DirectoryPut(Directory { token_sha256: Vec::new(), generation, ..directory }));
+        draft.emit(Event::DirectoryPut(directory.without_token()));
     }
     let groups: Vec<Group> = draft.state.rows::<Group>().filter(|group| group.role != 0).collect();
     for group in groups {
@@ -221,6 +222,7 @@ fn apply_beyond(draft: &mut Draft, beyond: &Beyond) {
     }
     crate::decide::register::restore::replay(draft, &beyond.holdings);
     beyond.bars.iter().for_each(|later| bar::restore(draft, later));
+    beyond.shut_outs.iter().for_each(|shut_out| suspension::restore(draft, shut_out));
     let mut left: BTreeMap<Id, BTreeSet<Id>> = BTreeMap::new();
     beyond.left.iter().for_each(|(group, users)| left.entry(*group).or_default().extend(users));
     let mut has_changed_list = false;

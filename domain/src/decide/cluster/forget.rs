@@ -4,8 +4,8 @@ use crate::command::{Rejected, RowKey};
 use crate::decide::Draft;
 use crate::limits::{ADDRESS_MS, REQUEST_MS, SEGMENT_HOLD_S_MAX};
 use crate::rows::{
-    AccessRequest, Address, Certificate, CutSession, Device, DeviceFacts, EnrolKey, Enrolment, Idempotency, Login,
-    LoginCode, PortalToken, Readmission, RecentLogout, Row, Secret, Sighting,
+    AccessRequest, Address, Certificate, CutSession, Device, DeviceFacts, EnrolKey, Enrolment, Idempotency, LastWrite,
+    Login, LoginCode, PortalToken, Provisioning, Readmission, RecentLogout, Row, Secret, Sighting, Suspension,
 };
 use crate::spec::CLIENT;
 use crate::state::{State, Table};
@@ -15,6 +15,8 @@ use crate::state::{State, Table};
 pub(crate) const ENDED_MS: u64 = 31 * 24 * 3_600_000;
 /// How long a request for readmission is kept after its machine has stopped asking, in milliseconds.
 const READMISSION_MS: u64 = 3 * 24 * 3_600_000;
+/// How long the answer to a shut-out is kept for brokers that hold a copy, in milliseconds.
+const SUSPENSION_MS: u64 = 7 * 24 * 3_600_000;
 
 /// A row that is needed only for a limited time.
 trait Ends: Row {
@@ -90,6 +92,25 @@ impl Ends for Sighting {
     }
 }
 
+impl Ends for LastWrite {
+    fn is_over(&self, state: &State, _: u64) -> bool {
+        let owners = [Table::User, Table::Group, Table::Device, Table::Directory];
+        owners.iter().all(|table| state.stored(*table, &self.key()).is_none())
+    }
+}
+
+impl Ends for Provisioning {
+    fn is_over(&self, state: &State, _: u64) -> bool {
+        state.directory_generation(self.id()).is_none()
+    }
+}
+
+impl Ends for Suspension {
+    fn is_over(&self, state: &State, now_ms: u64) -> bool {
+        self.answered_ms.saturating_add(SUSPENSION_MS) <= now_ms && self.open_refusals(state).next().is_none()
+    }
+}
+
 impl Ends for Address {
     fn is_over(&self, _: &State, now_ms: u64) -> bool {
         self.used_ms.saturating_add(ADDRESS_MS) <= now_ms
@@ -140,6 +161,9 @@ impl State {
         self.find_over::<CutSession>(now_ms, &mut over);
         self.find_over::<PortalToken>(now_ms, &mut over);
         self.find_over::<Readmission>(now_ms, &mut over);
+        self.find_over::<LastWrite>(now_ms, &mut over);
+        self.find_over::<Provisioning>(now_ms, &mut over);
+        self.find_over::<Suspension>(now_ms, &mut over);
         over
     }
 
@@ -172,6 +196,9 @@ pub(crate) fn forget(draft: &mut Draft, rows: &[RowKey]) -> Result<(), Rejected>
             Some(Table::CutSession) => forget_row::<CutSession>(draft, key),
             Some(Table::PortalToken) => forget_row::<PortalToken>(draft, key),
             Some(Table::Readmission) => forget_row::<Readmission>(draft, key),
+            Some(Table::LastWrite) => forget_row::<LastWrite>(draft, key),
+            Some(Table::Provisioning) => forget_row::<Provisioning>(draft, key),
+            Some(Table::Suspension) => forget_row::<Suspension>(draft, key),
             _ => {}
         }
     }

@@ -162,7 +162,7 @@ fn identities_that_nobody_vouches_for_are_held_until_they_are_released() {
         ),
         RejectedCode::None
     );
-    let replaced = Body::ReplaceUser(ReplaceUser { id: ann, version: None, fields: user("ann") });
+    let replaced = Body::ReplaceUser(ReplaceUser { id: ann, version: None, keeps_active: false, fields: user("ann") });
     assert_eq!(code(replica.now(replica.directory(), replaced)), RejectedCode::None);
     assert!(!replica.holds_user(ann) && replica.holds_device(device));
 

@@ -10,8 +10,8 @@ use crate::decide::{Draft, invalid};
 use crate::event::{Event, TimeSet};
 use crate::rows::{
     AccessRequest, Account, Availability, Broker, Ca, Certificate, DeviceFacts, Enforcement, EnrolKey, Ephemeral,
-    Login, LoginCode, Portal, PortalToken, Readmission, RecentLogout, Row, SecretKey, Sighting, Token, UpdatePlan,
-    WebCertificate,
+    LastWrite, Login, LoginCode, Portal, PortalToken, Provisioning, Readmission, RecentLogout, Row, SecretKey,
+    Sighting, Suspension, Token, UpdatePlan, WebCertificate,
 };
 
 /// The time step of authenticator codes (RFC 6238).
@@ -75,6 +75,19 @@ pub(crate) fn rewind(draft: &mut Draft, rewind: &RewindTime) -> Result<(), Rejec
         }
     });
     update(draft, |row: &mut Sighting| clamp(&mut row.at_ms));
+    // These are compared with each other, so they keep their order.
+    update(draft, |row: &mut LastWrite| {
+        [&mut row.pushed_ms, &mut row.activated_ms, &mut row.enabled_ms].into_iter().for_each(shift)
+    });
+    update(draft, |row: &mut Provisioning| {
+        clamp(&mut row.overflowed_ms);
+        shift(&mut row.contact_ms);
+        row.failures.iter_mut().chain(&mut row.last_failure).for_each(|failure| shift(&mut failure.at_ms));
+    });
+    update(draft, |row: &mut Suspension| {
+        clamp(&mut row.answered_ms);
+        row.answers.iter_mut().for_each(|answer| shift(&mut answer.shut_out.at_ms));
+    });
     update(draft, |row: &mut Readmission| clamp(&mut row.asked_ms));
     update(draft, |row: &mut Availability| clamp(&mut row.since_ms));
     // A web certificate is ordered again for as long as it is older than the newest key.

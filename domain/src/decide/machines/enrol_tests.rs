@@ -56,7 +56,10 @@ fn a_code_of_a_disabled_user_enrols_nothing() {
     let ann = replica.user("ann");
     replica.done(owner, key(EnrolKind::Device, "ann", 1));
     let fields = UserFields { active: false, ..user("ann") };
-    replica.done(replica.directory(), Body::ReplaceUser(ReplaceUser { id: ann, version: None, fields }));
+    replica.done(
+        replica.directory(),
+        Body::ReplaceUser(ReplaceUser { id: ann, version: None, keeps_active: false, fields }),
+    );
     assert_eq!(replica.refused(replica.enrolment(), enrol(EnrolKind::Device, 1)), RejectedCode::KeyVoid);
 }
 
@@ -68,7 +71,10 @@ fn a_code_from_before_a_user_was_disabled_stays_void_when_they_are_active_again(
     replica.done(replica.enrolment(), enrol(EnrolKind::Device, 1));
     for active in [false, true] {
         let fields = UserFields { active, ..user("ann") };
-        replica.done(replica.directory(), Body::ReplaceUser(ReplaceUser { id: ann, version: None, fields }));
+        replica.done(
+            replica.directory(),
+            Body::ReplaceUser(ReplaceUser { id: ann, version: None, keeps_active: false, fields }),
+        );
     }
     for device in [1, 2] {
         assert_eq!(replica.refused(replica.enrolment(), enrol(EnrolKind::Device, device)), RejectedCode::KeyVoid);

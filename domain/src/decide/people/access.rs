@@ -89,18 +89,12 @@ pub(crate) fn put_directory(draft: &mut Draft, put: &PutDirectory) -> Result<(),
     check_secret(draft.state, token_sha256, old.as_ref().map(Directory::id))?;
     let id = old.as_ref().map_or(draft.next_id(), Directory::id);
     directory::need_owner_if_it_has_roles(draft, id, || format!("creating a SCIM token for directory `{name}`"))?;
-    let generation = old.as_ref().map_or(1, |directory| directory.generation + 1);
     draft.emit(Event::DirectoryPut(Directory {
         id: Some(id),
         name: name.to_owned(),
         token_sha256: token_sha256.clone(),
-        github: old.as_ref().and_then(|directory| directory.github.clone()),
-        generation,
-        former_token_sha256: old.as_ref().map_or_else(Vec::new, maker::former_token),
-        sync: old.as_ref().and_then(|directory| directory.sync.clone()),
-        is_local: old.as_ref().is_some_and(|directory| directory.is_local),
-        login: old.and_then(|directory| directory.login),
         token_maker: maker::actor(draft),
+        ..old.unwrap_or_default().without_token()
     }));
     draft.ids.push(id);
     Ok(())

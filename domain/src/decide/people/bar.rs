@@ -4,7 +4,7 @@
 //! **Invariant:** nobody enables an administrator who outranks them, or a user or device that somebody who outranks them has disabled.
 
 use crate::RejectedCode;
-use crate::command::{ActorKind, Disable, Disabled, Rejected, SetEndDate};
+use crate::command::{Actor, ActorKind, Disable, Disabled, Rejected, SetEndDate};
 use crate::credential::CredentialKind;
 use crate::decide::policy::approval;
 use crate::decide::{Draft, invalid, not_found, register};
@@ -18,32 +18,46 @@ use crate::state::{IndexKey, Shared, State, Table};
 pub(crate) fn disable(draft: &mut Draft, disable: &Disable) -> Result<(), Rejected> {
     draft.need(Permission::Disable)?;
     let subject = disable.subject.ok_or_else(|| invalid("the subject is missing"))?;
+    let rank = own_rank(draft);
     match subject {
-        Disabled::User(id) if disable.disabled => disable_user(draft, id),
+        Disabled::User(id) if disable.disabled => disable_user(draft, id, rank),
+        Disabled::Device(id) if disable.disabled => disable_device(draft, id, rank, &[CredentialKind::Login]),
         Disabled::User(id) => enable_user(draft, id),
-        Disabled::Device(id) => set_device(draft, id, disable.disabled),
+        Disabled::Device(id) => enable_device(draft, id),
     }
 }
 
-fn set_device(draft: &mut Draft, id: Id, disabled: bool) -> Result<(), Rejected> {
-    let old =
-        draft.state.by_id::<Device>(id).filter(|device| !device.revoked).ok_or_else(|| not_found("device", id))?;
-    let disabled_by = if disabled { highest([own_rank(draft), old.disabled_by()]) } else { AdminRole::Unspecified };
-    if !disabled {
-        draft.need_role(old.disabled_by(), || "enabling this device".to_owned())?;
-    }
-    let device = Device { disabled, disabled_by: disabled_by as i32, ..old.clone() };
+/// Disables a device, and revokes these kinds of its users' credentials.
+pub(super) fn disable_device(
+    draft: &mut Draft,
+    id: Id,
+    rank: AdminRole,
+    ended: &[CredentialKind],
+) -> Result<(), Rejected> {
+    let old = unrevoked_device(draft, id)?;
+    let device = Device { disabled: true, disabled_by: highest([rank, old.disabled_by()]) as i32, ..old.clone() };
     if device != old {
         draft.emit(Event::DevicePut(device));
     }
-    if disabled && !old.disabled {
-        super::sign_out::device_lost(draft, &old, &[CredentialKind::Login])?;
+    if old.disabled { Ok(()) } else { super::sign_out::device_lost(draft, &old, ended) }
+}
+
+fn enable_device(draft: &mut Draft, id: Id) -> Result<(), Rejected> {
+    let old = unrevoked_device(draft, id)?;
+    draft.need_role(old.disabled_by(), || "enabling this device".to_owned())?;
+    let device = Device { disabled: false, disabled_by: 0, ..old.clone() };
+    if device != old {
+        draft.emit(Event::DevicePut(device));
     }
     Ok(())
 }
 
-fn own_rank(draft: &Draft) -> AdminRole {
-    RANKS.into_iter().find(|role| draft.need_role(*role, String::new).is_ok()).unwrap_or_default()
+fn unrevoked_device(draft: &Draft, id: Id) -> Result<Device, Rejected> {
+    draft.state.by_id::<Device>(id).filter(|device| !device.revoked).ok_or_else(|| not_found("device", id))
+}
+
+pub(super) fn own_rank(draft: &Draft) -> AdminRole {
+    draft.state.rank_of(&draft.actor)
 }
 
 /// After a restore: disables a user or device again. Nothing says who did, so helpdesk cannot undo it.
@@ -68,10 +82,10 @@ pub(crate) fn disable_again(draft: &mut Draft, subject: Disabled) {
     }
 }
 
-fn disable_user(draft: &mut Draft, id: Id) -> Result<(), Rejected> {
+pub(super) fn disable_user(draft: &mut Draft, id: Id, rank: AdminRole) -> Result<(), Rejected> {
     let old = draft.state.by_id::<User>(id).ok_or_else(|| not_found("user", id))?;
     let mut user = User { disabled: true, generation: old.generation + u64::from(!old.disabled), ..old.clone() };
-    user.disabled_by = highest([own_rank(draft), old.disabled_by()]) as i32;
+    user.disabled_by = highest([rank, old.disabled_by()]) as i32;
     // First: the actor may be disabling themselves.
     approval::end_all(draft, id, "the user was disabled");
     if user != old {
@@ -94,12 +108,14 @@ fn enable_user(draft: &mut Draft, id: Id) -> Result<(), Rejected> {
         let conflict = |why: &str| Rejected::new(RejectedCode::Conflict, format!("`{}` {why}", user.user_name));
         if user.expired {
             return Err(conflict("has expired, and is not disabled: change the end date with `selvedge user expire`"));
-        } else if !user.active {
+        } else if !user.active && !user.suspended {
             return Err(conflict("is disabled by their directory: activate them there"));
         }
     }
     let mut roles: Vec<AdminRole> = bars.iter().map(Bar::disabled_by).collect();
-    let user = user.filter(|user| user.disabled);
+    let user = user.filter(|user| user.disabled || user.suspended);
+    // This overrules the directory, which helpdesk cannot.
+    roles.extend(user.iter().filter(|user| user.suspended).map(|_| AdminRole::Admin));
     roles.extend(user.iter().flat_map(|user| draft.state.roles_of(user).chain([user.disabled_by()])));
     roles.into_iter().try_for_each(|role| draft.need_role(role, || "enabling this user".to_owned()))?;
     for bar in bars {
@@ -111,7 +127,11 @@ fn enable_user(draft: &mut Draft, id: Id) -> Result<(), Rejected> {
     if let Some(user) = user {
         // A user who was disabled before version 3 may still have approvals.
         approval::end_all(draft, id, "the user was disabled");
-        draft.emit(Event::UserPut(User { disabled: false, disabled_by: 0, ..user }));
+        let mut user = User { disabled: false, disabled_by: 0, ..user };
+        if std::mem::take(&mut user.suspended) {
+            user = User { active: true, version: user.version + 1, modified_ms: draft.now_ms(), ..user };
+        }
+        draft.emit(Event::UserPut(user));
     }
     Ok(())
 }
@@ -255,6 +275,12 @@ pub(crate) fn forget_end_dates(draft: &mut Draft, user: &User) {
 }
 
 impl State {
+    /// The highest of the roles that can disable whose permissions an actor has.
+    pub(crate) fn rank_of(&self, actor: &Actor) -> AdminRole {
+        let has = |permission: &Permission| self.need_unsuspended(actor, *permission).is_ok();
+        RANKS.into_iter().find(|role| role.permissions().iter().all(has)).unwrap_or_default()
+    }
+
     /// The bar on a deleted user of this `userName`, or `directory/userName`.
     pub fn bar_named(&self, name: &str) -> Option<Bar> {
         let named = |name: &str| {

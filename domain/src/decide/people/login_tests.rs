@@ -165,6 +165,7 @@ fn disabling_ends_logins_and_enabling_allows_new_ones() {
     let pushed = Body::ReplaceUser(ReplaceUser {
         id: ann,
         version: None,
+        keeps_active: false,
         fields: UserFields { external_id: "id-ann".into(), ..user("ann") },
     });
     replica.done(replica.directory(), pushed);

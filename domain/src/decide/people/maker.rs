@@ -90,13 +90,7 @@ pub(crate) fn revoke(draft: &mut Draft, credential: &Issued) -> Result<(), Rejec
         CredentialKind::AdminToken => access::revoke_token(draft, credential.id)?,
         CredentialKind::ScimToken => {
             let old: Directory = row(draft, credential)?;
-            draft.emit(Event::DirectoryPut(Directory {
-                former_token_sha256: former_token(&old),
-                token_sha256: Vec::new(),
-                generation: old.generation + 1,
-                token_maker: None,
-                ..old
-            }));
+            draft.emit(Event::DirectoryPut(Directory { token_maker: None, ..old.without_token() }));
         }
         CredentialKind::JoinToken | CredentialKind::Code => {
             draft.emit(Event::EnrolKeyPut(EnrolKey { revoked: true, ..row(draft, credential)? }))
@@ -110,11 +104,6 @@ pub(crate) fn revoke(draft: &mut Draft, credential: &Issued) -> Result<(), Rejec
         CredentialKind::Phone => access::void(draft, Subject::Device(credential.id))?,
     }
     Ok(())
-}
-
-/// The hash that a directory keeps when its SCIM token is replaced or revoked.
-pub(crate) fn former_token(old: &Directory) -> Vec<u8> {
-    if old.token_sha256.is_empty() { &old.former_token_sha256 } else { &old.token_sha256 }.clone()
 }
 
 fn need_role_for(draft: &Draft, credential: &Issued, action: &str) -> Result<(), Rejected> {

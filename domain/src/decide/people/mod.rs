@@ -26,11 +26,15 @@ pub(super) mod passkey;
 pub(crate) mod password;
 pub(crate) mod portal_token;
 pub(super) mod provider_logout;
+pub(super) mod provisioning;
 #[cfg(test)]
 mod restriction_tests;
 #[cfg(test)]
 mod role_tests;
 pub(super) mod sign_out;
+pub(crate) mod suspension;
+#[cfg(test)]
+mod suspension_tests;
 pub(super) mod sync;
 mod twin;
 pub(super) mod user;

@@ -41,7 +41,10 @@ impl Company {
         let User { user_name, external_id, display_name, active, attributes, .. } = self.0.state.by_id(id).unwrap();
         let mut fields = UserFields { user_name, external_id, display_name, active, attributes };
         change(&mut fields);
-        self.0.done(self.0.directory(), Body::ReplaceUser(ReplaceUser { id, version: None, fields }));
+        self.0.done(
+            self.0.directory(),
+            Body::ReplaceUser(ReplaceUser { id, version: None, keeps_active: false, fields }),
+        );
     }
 
     fn delete(&mut self, id: Id) {
@@ -330,7 +333,10 @@ fn whoever_gets_the_name_of_a_user_who_was_moved_aside_gets_their_restrictions()
     let mut replica = Replica::new();
     let rename = |replica: &mut Replica, id, name: &str| {
         let fields = UserFields { external_id: "old".into(), ..user(name) };
-        replica.done(replica.directory(), crate::Body::ReplaceUser(ReplaceUser { id, version: None, fields }));
+        replica.done(
+            replica.directory(),
+            crate::Body::ReplaceUser(ReplaceUser { id, version: None, keeps_active: false, fields }),
+        );
     };
     let old = replica.user("ann");
     replica.done(replica.owner(), apply(objects("{kind: Group, name: denied, users: [ann]}")));

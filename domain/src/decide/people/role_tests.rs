@@ -264,7 +264,7 @@ proptest! {
                 6 => disable(user.id(), false),
                 7 => provider("https://mine.test"),
                 8 => join(company.admins, user.id()),
-                9 => Body::ReplaceUser(ReplaceUser { id: user.id(), version: None, fields }),
+                9 => Body::ReplaceUser(ReplaceUser { id: user.id(), version: None, keeps_active: false, fields }),
                 10 => Body::CreateUser(fields),
                 11 => testing::apply(testing::objects(&format!("{{kind: Group, name: admins, users: [{}]}}", user.user_name))),
                 _ => Body::RevokeMade(RevokeMade { maker: company.replica.owner().id.unwrap() }),

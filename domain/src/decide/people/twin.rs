@@ -60,15 +60,10 @@ pub(crate) fn merge(draft: &mut Draft, local: User, into: Id) -> Result<(), Reje
 
 /// After a directory's user was disabled, deactivated or deleted, or has expired: disables the local users with their name or address.
 pub(crate) fn shut_out(draft: &mut Draft, user: &User) {
-    let Some(local) = draft.state.local_directory().filter(|local| local.id != user.directory) else { return };
-    for name in std::iter::once(user.user_name.clone()).chain(user.email()) {
-        let Some(twin) = draft.state.find::<User>(IndexKey::scoped(local.id(), &name)) else { continue };
-        let is_owner = draft.state.by_id::<Account>(twin.id()).is_some_and(|account| account.is_owner);
-        if !twin.disabled && !is_owner && twin.external_id.is_empty() {
-            approval::end_all(draft, twin.id(), "the user was disabled");
-            let disabled_by = user.disabled_by;
-            draft.emit(Event::UserPut(User { disabled: true, disabled_by, generation: twin.generation + 1, ..twin }));
-        }
+    for twin in draft.state.twins_to_disable(user) {
+        approval::end_all(draft, twin.id(), "the user was disabled");
+        let disabled_by = user.disabled_by;
+        draft.emit(Event::UserPut(User { disabled: true, disabled_by, generation: twin.generation + 1, ..twin }));
     }
 }
 
@@ -104,6 +99,17 @@ fn check(state: &State, local: &User, twin: &User) -> Result<(), Rejected> {
 }
 
 impl State {
+    /// The local users who lose their access together with a directory's user.
+    pub(crate) fn twins_to_disable(&self, user: &User) -> Vec<User> {
+        let Some(local) = self.local_directory().filter(|local| local.id != user.directory) else { return Vec::new() };
+        let names = std::iter::once(user.user_name.clone()).chain(user.email());
+        let mut twins = Vec::from_iter(names.filter_map(|name| self.find::<User>(IndexKey::scoped(local.id(), &name))));
+        twins.dedup_by_key(|twin| twin.id());
+        let is_owner = |twin: &User| self.by_id::<Account>(twin.id()).is_some_and(|account| account.is_owner);
+        twins.retain(|twin| !twin.disabled && !is_owner(twin) && twin.external_id.is_empty());
+        twins
+    }
+
     /// The users of other directories whose name or address is a local user's name.
     pub fn twins_of(&self, local: &User) -> Vec<User> {
         self.pair_with_twins(vec![local.clone()]).pop().map(|(_, twins)| twins).unwrap_or_default()

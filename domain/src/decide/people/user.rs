@@ -49,6 +49,7 @@ pub(crate) fn insert_unbound(draft: &mut Draft, directory: Id, fields: &UserFiel
         disabled: false,
         disabled_by: 0,
         sign_outs: 0,
+        suspended: false,
         expires_ms: 0,
         expired: false,
         membership_ends: Vec::new(),
@@ -59,13 +60,20 @@ pub(crate) fn insert_unbound(draft: &mut Draft, directory: Id, fields: &UserFiel
 }
 
 pub(crate) fn replace(draft: &mut Draft, replace: &ReplaceUser) -> Result<(), Rejected> {
-    let ReplaceUser { id, version, fields } = replace;
+    let ReplaceUser { id, version, fields, keeps_active } = replace;
     let directory = draft.need_directory()?;
     let user = owned(draft, directory, *id)?;
     check_version(*version, user.version)?;
     // A push from the directory vouches for the user, even if it changes nothing.
     let releases = draft.state.is_held(*id, user.vouched_epoch);
-    update(draft, directory, user, fields, releases)
+    let ends_suspension = user.suspended && (fields.active || !keeps_active);
+    let version = user.version;
+    update(draft, directory, User { suspended: user.suspended && !ends_suspension, ..user }, fields, releases)?;
+    // A repeated deactivation changes nothing else.
+    if ends_suspension && let Some(user) = draft.state.by_id::<User>(*id).filter(|user| user.version == version) {
+        draft.emit(Event::UserPut(User { suspended: false, ..user }));
+    }
+    Ok(())
 }
 
 /// Replaces a user's fields. `releases` ends their quarantine after a restore.

@@ -271,7 +271,7 @@ mod tests {
         let bob = replica.user("bob");
         assert_eq!(members(&replica, "oncall"), [ann, bob]);
 
-        let renamed = ReplaceUser { id: ann, version: None, fields: user("anna") };
+        let renamed = ReplaceUser { id: ann, version: None, keeps_active: false, fields: user("anna") };
         replica.done(directory.clone(), Body::ReplaceUser(renamed));
         replica.done(owner.clone(), group("oncall", &["anna", "demo/bob"]));
         assert_eq!(members(&replica, "oncall"), [ann, bob]);

@@ -39,7 +39,10 @@ fn hire(replica: &mut Replica, name: &str, external_id: &str) -> Id {
 }
 
 fn rename(replica: &mut Replica, id: Id, name: &str) {
-    replica.done(replica.directory(), Body::ReplaceUser(ReplaceUser { id, version: None, fields: fields(name, "1") }));
+    replica.done(
+        replica.directory(),
+        Body::ReplaceUser(ReplaceUser { id, version: None, keeps_active: false, fields: fields(name, "1") }),
+    );
 }
 
 fn delete(replica: &mut Replica, id: Id) {

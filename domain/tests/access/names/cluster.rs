@@ -116,7 +116,9 @@ impl Cluster {
             return self.admin(Body::Apply(Apply { edits, deletes, ..Apply::default() }));
         }
         let body = match (new, self.of_groups) {
-            (Some(new), false) => Body::ReplaceUser(ReplaceUser { id, version: None, fields: fields(new) }),
+            (Some(new), false) => {
+                Body::ReplaceUser(ReplaceUser { id, version: None, keeps_active: false, fields: fields(new) })
+            }
             (None, false) => Body::DeleteUser(DeleteUser { id, version: None }),
             (Some(new), true) => {
                 let (display_name, external_id) = (Some(new.name.into()), Some(new.external_id.into()));

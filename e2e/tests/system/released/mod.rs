@@ -45,7 +45,8 @@ fn a_cluster_of_version_2_opens_completely_and_its_clients_still_connect() {
     let released = open(&VERSION_2);
     check_files(&released);
     check_data_of_version_2(&released);
-    assert!(said(&released.run(&["client", "why", "--state", "ann", "ledger.compat.internal"])).contains("9100"));
+    let why = said(&released.run(&["client", "why", "--state", "ann", "ledger.compat.internal"]));
+    assert!(why.contains("9100"), "{why}");
 
     // A deny on a fact that nobody reports applies, which it did not in version 2.
     let deny = r#"forbid(principal, action, resource) when { context.observed has country && context.observed.country == "KP" };"#;

@@ -196,12 +196,12 @@ fn write_user(state: &State, plan: &Plan<'_>, step: Step, at: usize, id: Id) -> 
             let listed = user.listed.unwrap();
             fields.attributes = attributes::resource(listed, user.name()).to_string();
             (fields.user_name, fields.external_id) = (user.name().to_owned(), listed.id.clone());
-            fields.active |= step == Step::Enable;
+            fields.active |= step == Step::Enable || plan.starts_active(at);
         }
     }
     match step {
         Step::CreateUser => Body::CreateUser(fields),
-        _ => Body::ReplaceUser(ReplaceUser { id, version: None, fields }),
+        _ => Body::ReplaceUser(ReplaceUser { id, version: None, keeps_active: false, fields }),
     }
 }
 

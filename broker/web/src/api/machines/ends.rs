@@ -16,6 +16,7 @@ use selvedge_broker_context::auth::Caller;
 use selvedge_broker_context::change::Wanted;
 use selvedge_broker_context::input::Input;
 use selvedge_broker_context::read::Seen;
+use selvedge_broker_context::shut_out::Order;
 use selvedge_broker_jobs::health::machines::{Attached, reports};
 use selvedge_domain::command::{self, Body, MoveConnector, Release, Subject};
 use selvedge_domain::rows::{
@@ -68,7 +69,8 @@ pub(crate) async fn connectors(State(context): State<Arc<Context>>, Seen(state):
     Json(ConnectorList { connectors: state.rows::<Connector>().map(view).collect() })
 }
 
-/// Revokes a device, workload, connector or broker: its certificates become invalid and its sessions are closed.
+/// Revokes a device, workload, connector or broker: its certificates become invalid and its sessions are closed. Without a
+/// quorum, the reachable brokers shut a device out, and the response is 503 with the code `held`.
 #[utoipa::path(post, path = "/api/v1/revoke", tag = "identity", request_body = Revoke,
     responses((status = 200, body = ChangedInfo), (status = 404, body = Problem)))]
 pub(crate) async fn revoke(
@@ -77,10 +79,13 @@ pub(crate) async fn revoke(
     wanted: Wanted,
     Input(revoke): Input<Revoke>,
 ) -> Result<Response, Problem> {
-    let subject = subject(&context.cluster.state(), &revoke.subject)?;
-    let changed = context
-        .change(&caller, &wanted, "revoke", &revoke.subject, Body::Revoke(command::Revoke { subject: Some(subject) }))
-        .await?;
+    let found = subject(&context.cluster.state(), &revoke.subject);
+    let device = if let Ok(Subject::Device(id)) = found { Some((Order::RevokeDevice, id)) } else { None };
+    let revoked = async {
+        let body = Body::Revoke(command::Revoke { subject: Some(found?) });
+        context.change(&caller, &wanted, "revoke", &revoke.subject, body).await
+    };
+    let changed = context.shutting_out(&caller, device, revoked).await?;
     Ok(changed.answer(StatusCode::OK, changed.info(&context)))
 }
 

@@ -101,6 +101,8 @@ pub(crate) async fn list_directories(State(context): State<Arc<Context>>, Seen(s
     let view = |directory: Directory| DirectoryView {
         id: directory.id().to_string(),
         sync: selvedge_broker_scim::sync::status(&context.scim, &directory),
+        provisioning: selvedge_broker_scim::provisioning::status(&context.scim, &state, &directory),
+        has_token: !directory.token_sha256.is_empty(),
         generation: directory.generation,
         users: state.count_of::<User>(directory.id()),
         groups: state.count_of::<Group>(directory.id()),

@@ -10,6 +10,7 @@ use selvedge_api::people::Which;
 use selvedge_broker_context::auth::Caller;
 use selvedge_broker_context::change::Wanted;
 use selvedge_broker_context::input::Input;
+use selvedge_broker_context::shut_out::Order;
 use selvedge_broker_context::{Problem, spelling};
 use selvedge_domain::State as Applied;
 use selvedge_domain::command::{Body, Disable, Disabled, Subject};
@@ -20,7 +21,8 @@ use crate::Context;
 use crate::api::machines::ends;
 
 /// Disables a user or a device: terminates sessions, and signs a user out. Overrides the directory until re-enabled.
-/// For a user, the response also has `made`, as from `GET /api/v1/made`.
+/// For a user, the response also has `made`, as from `GET /api/v1/made`. Without a quorum, the reachable brokers shut the
+/// subject out, and the response is 503 with the code `held`.
 #[utoipa::path(post, path = "/api/v1/disable", tag = "identity", request_body = Which,
     responses((status = 200, body = ChangedInfo), (status = 404, body = Problem)))]
 pub(crate) async fn disable(
@@ -29,10 +31,14 @@ pub(crate) async fn disable(
     wanted: Wanted,
     Input(which): Input<Which>,
 ) -> Result<Response, Problem> {
-    set(&context, &caller, &wanted, &which.subject, true).await
+    let subject = find(&context.cluster.state(), &which.subject).ok().map(|(_, found)| match found {
+        Disabled::User(id) => (Order::DisableUser, id),
+        Disabled::Device(id) => (Order::DisableDevice, id),
+    });
+    context.shutting_out(&caller, subject, set(&context, &caller, &wanted, &which.subject, true)).await
 }
 
-/// Enables a user or a device that an administrator has disabled.
+/// Enables a user or a device that an administrator has disabled, or a user who was suspended during an outage.
 #[utoipa::path(post, path = "/api/v1/enable", tag = "identity", request_body = Which,
     responses((status = 200, body = ChangedInfo), (status = 404, body = Problem)))]
 pub(crate) async fn enable(

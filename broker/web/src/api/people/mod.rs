@@ -14,6 +14,7 @@ pub(super) mod logins;
 pub(super) mod made;
 pub(super) mod names;
 pub(super) mod portal_tokens;
+pub(super) mod provisioning;
 pub(super) mod requestable;
 pub(super) mod requests;
 pub(super) mod sync;
@@ -212,6 +213,7 @@ pub(super) fn view(state: &selvedge_domain::State, user: User) -> UserView {
         logins: state.logins_of(user.id()).iter().filter(|login| state.user_in(login).is_some()).count(),
         devices: state.devices_of(user.id()).filter(|device| !device.revoked).count(),
         active: user.active,
+        suspended: user.suspended,
         disabled: user.disabled,
         expires_ms: selvedge_domain::end_date::given(user.expires_ms),
         expired: user.expired,

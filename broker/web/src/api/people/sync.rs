@@ -79,7 +79,7 @@ pub(crate) async fn stop(
     Ok(changed.answer(StatusCode::OK, changed.info(&context)))
 }
 
-fn named(state: &Applied, name: &str) -> Result<Directory, Problem> {
+pub(super) fn named(state: &Applied, name: &str) -> Result<Directory, Problem> {
     let by_id = name.parse().ok().and_then(|id| state.by_id::<Directory>(id));
     let row = by_id.or_else(|| state.find(IndexKey::name(name)));
     row.ok_or_else(|| Problem::not_found(format!("directory `{}` not found", clipped(name))))

@@ -55,7 +55,10 @@ fn a_passkey_follows_the_permanent_id_and_works_only_while_the_user_is_active() 
     let ann = with_passkey(&mut replica, "ann");
     let push = |replica: &mut Replica, external_id: &str, active| {
         let fields = UserFields { external_id: external_id.to_owned(), active, ..testing::user("lee") };
-        replica.done(replica.directory(), Body::ReplaceUser(ReplaceUser { id: ann.id, version: None, fields }));
+        replica.done(
+            replica.directory(),
+            Body::ReplaceUser(ReplaceUser { id: ann.id, version: None, keeps_active: false, fields }),
+        );
     };
     push(&mut replica, "1", true);
     log_in(&mut replica, ann);

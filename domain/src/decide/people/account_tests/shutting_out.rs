@@ -57,7 +57,7 @@ fn a_local_twin_is_disabled_with_the_directorys_user_unless_it_is_an_owner() {
         |replica, id| (replica.directory(), Body::DeleteUser(DeleteUser { id, version: None })),
         |replica, id| {
             let fields = UserFields { active: false, ..testing::user("ann") };
-            (replica.directory(), Body::ReplaceUser(ReplaceUser { id, version: None, fields }))
+            (replica.directory(), Body::ReplaceUser(ReplaceUser { id, version: None, keeps_active: false, fields }))
         },
     ];
     for (way, is_owner) in ways.into_iter().flat_map(|way| [(way, false), (way, true)]) {

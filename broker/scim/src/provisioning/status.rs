@@ -1,0 +1,142 @@
+//! A directory's successes and failures as administrators see them: in the API, as findings and as metrics.
+
+use std::collections::BTreeSet;
+
+use selvedge_api::health::{Finding, FindingKind, Subject};
+use selvedge_api::provisioning::{FailedRequestView, ProvisioningStatus};
+use selvedge_domain::State;
+use selvedge_domain::provisioning::FAILURES_MAX;
+use selvedge_domain::rows::{Directory, FailedRequest, ScimAction};
+use selvedge_domain::words::span;
+
+use crate::ScimContext;
+
+const FAILED_REQUESTS: &str = "selvedge_directory_failed_requests";
+const LAST_WRITE: &str = "selvedge_directory_last_write_timestamp_seconds";
+const LAST_FAILURE: &str = "selvedge_directory_last_failure_timestamp_seconds";
+const SILENT: &str = "selvedge_directory_silent";
+
+/// None if the directory has never had a SCIM token.
+pub fn status(context: &ScimContext, state: &State, directory: &Directory) -> Option<ProvisioningStatus> {
+    if !directory.has_had_token() {
+        return None;
+    }
+    let row = context.unreported.current(state, directory.id());
+    let last_write_ms = row.last_write_ms(state);
+    Some(ProvisioningStatus {
+        last_write_ms: (last_write_ms != 0).then_some(last_write_ms),
+        last_failure: row.last_failure.as_ref().map(view),
+        failures: row.failures.iter().map(view).collect(),
+        overflowed: row.overflowed_ms != 0,
+        silence_limit_s: (directory.silence_limit_s != 0).then_some(directory.silence_limit_s),
+        silent: row.is_silent(state, directory, context.cluster.now_ms()),
+    })
+}
+
+fn view(failure: &FailedRequest) -> FailedRequestView {
+    let (verb, kind) = match failure.action() {
+        ScimAction::Authenticate => ("use", "former token"),
+        ScimAction::CreateUser => ("create", "user"),
+        ScimAction::ChangeUser => ("change", "user"),
+        ScimAction::DisableUser => ("disable", "user"),
+        ScimAction::DeleteUser => ("delete", "user"),
+        ScimAction::CreateGroup => ("create", "group"),
+        ScimAction::ChangeGroup => ("change", "group"),
+        ScimAction::DeleteGroup => ("delete", "group"),
+    };
+    let target = failure.target.map(|id| id.to_string());
+    let request = match (failure.name.as_str(), &target) {
+        ("", None) => format!("{verb} a {kind}"),
+        ("", Some(id)) => format!("{verb} {kind} {id}"),
+        (name, _) => format!("{verb} {kind} `{name}`"),
+    };
+    FailedRequestView { at_ms: failure.at_ms, request, target, status: failure.status, reason: failure.reason.clone() }
+}
+
+/// The findings about all directories.
+pub fn findings(context: &ScimContext, state: &State) -> Vec<Finding> {
+    let directories = state.rows::<Directory>().filter(Directory::has_had_token);
+    directories.flat_map(|directory| of_directory(context, state, &directory)).collect()
+}
+
+fn of_directory(context: &ScimContext, state: &State, directory: &Directory) -> Vec<Finding> {
+    let name = &directory.name;
+    let row = context.unreported.current(state, directory.id());
+    let finding = |kind, problem: String, next: String| {
+        Finding::new(kind, Subject::Named(name), format!("directory `{name}` {problem}"), next)
+    };
+    let mut findings = Vec::new();
+    let (rejected, writes): (Vec<_>, Vec<_>) =
+        row.failures.iter().partition(|failure| failure.action() == ScimAction::Authenticate);
+    if !rejected.is_empty() {
+        let problem = "uses a SCIM token that was replaced or revoked, so users who leave keep their access".to_owned();
+        let next = format!(
+            "enter its current token in your identity provider; `selvedge directory create {name}` makes a new one"
+        );
+        findings.push(finding(FindingKind::DirectoryTokenRejected, problem, next));
+    }
+    if !writes.is_empty() || row.overflowed_ms != 0 {
+        let is_leaver =
+            |failure: &&&FailedRequest| matches!(failure.action(), ScimAction::DisableUser | ScimAction::DeleteUser);
+        let worst = writes.iter().rfind(is_leaver).or(writes.last()).map(|failure| view(failure));
+        let count = match writes.len() {
+            _ if row.overflowed_ms != 0 => format!("had more than {FAILURES_MAX} changes that failed"),
+            1 => "has a change that failed".to_owned(),
+            count => format!("has {count} changes that failed"),
+        };
+        let example =
+            worst.map(|worst| format!(": could not {} ({})", worst.request, worst.reason)).unwrap_or_default();
+        let next = format!(
+            "see `selvedge directory show {name}`; repeat them in your identity provider, or run `selvedge directory dismiss {name}`"
+        );
+        let since_ms = writes.first().map(|failure| failure.at_ms);
+        findings.push(finding(FindingKind::DirectoryWritesFailed, count + &example, next).since(since_ms));
+    }
+    if row.is_silent(state, directory, context.cluster.now_ms()) {
+        let limit = span(u64::from(directory.silence_limit_s) * 1_000);
+        let problem =
+            format!("has sent no successful request for more than {limit}, so users who left may keep their access");
+        let next = format!(
+            "check provisioning in your identity provider, or change `selvedge directory silence-limit {name}`"
+        );
+        findings.push(finding(FindingKind::DirectorySilent, problem, next).since(Some(row.last_contact_ms(state))));
+    }
+    findings
+}
+
+/// The names of the directories that have metrics.
+pub(super) struct Gauges(BTreeSet<String>);
+
+impl Gauges {
+    pub(super) fn new() -> Self {
+        metrics::describe_gauge!(FAILED_REQUESTS, "SCIM requests that failed, and were neither repeated nor dismissed");
+        metrics::describe_gauge!(LAST_WRITE, "time of a directory's last successful SCIM write");
+        metrics::describe_gauge!(LAST_FAILURE, "time of a directory's last failed SCIM request");
+        metrics::describe_gauge!(SILENT, "1 if a directory has been silent for longer than its limit");
+        Self(BTreeSet::new())
+    }
+
+    pub(super) fn update(&mut self, context: &ScimContext, state: &State) {
+        let mut deleted = std::mem::take(&mut self.0);
+        for directory in state.rows::<Directory>() {
+            if let Some(status) = status(context, state, &directory) {
+                set(&directory.name, &status);
+                deleted.remove(&directory.name);
+                self.0.insert(directory.name);
+            }
+        }
+        deleted.iter().for_each(|name| set(name, &ProvisioningStatus::default()));
+    }
+}
+
+fn set(directory: &str, status: &ProvisioningStatus) {
+    let seconds = |ms: Option<u64>| ms.unwrap_or(0) / 1_000;
+    for (name, value) in [
+        (FAILED_REQUESTS, status.failures.len() as u64 + u64::from(status.overflowed)),
+        (LAST_WRITE, seconds(status.last_write_ms)),
+        (LAST_FAILURE, seconds(status.last_failure.as_ref().map(|failure| failure.at_ms))),
+        (SILENT, u64::from(status.silent)),
+    ] {
+        metrics::gauge!(name, "directory" => directory.to_owned()).set(value as f64);
+    }
+}
