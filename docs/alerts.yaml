@@ -145,7 +145,7 @@ groups:
           summary: "failed SCIM requests of directory {{ $labels.directory }}: {{ $value }}; leavers may keep their access"
           runbook: runbooks/SE0430.md
       - alert: SelvedgeDirectorySilent
-        expr: min by (job, directory) (selvedge_directory_silent) > 0
+        expr: min by (job, directory) (selvedge_directory_overdue_seconds) > 0
         for: 1m
         labels: {severity: ticket}
         annotations:

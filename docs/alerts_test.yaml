@@ -571,7 +571,7 @@ tests:
   - name: SelvedgeDirectorySilent
     interval: 15s
     input_series:
-      - series: 'selvedge_directory_silent{job="selvedge",instance="b1:9443",directory="okta"}'
+      - series: 'selvedge_directory_overdue_seconds{job="selvedge",instance="b1:9443",directory="okta"}'
         values: 0x4 1x20
     alert_rule_test:
       - {alertname: SelvedgeDirectorySilent, eval_time: 2m, exp_alerts: []}

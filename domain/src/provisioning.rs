@@ -1,6 +1,7 @@
 //! Which failed requests of a directory still need attention.
 //!
 //! **Invariant:** a failure stays open until its user or group has been written successfully after it, or somebody dismisses it.
+//! For a leaver, that write must disable the user, or say that they are active.
 //! That is judged by time, so brokers may report failures late, twice and in any order.
 
 use crate::rows::{Directory, FailedRequest, Group, LastWrite, Provisioning, ScimAction, User};
@@ -65,10 +66,12 @@ impl Provisioning {
         self.contact_ms.max(self.last_write_ms(state))
     }
 
-    /// Returns true if the directory has sent no successful request for longer than its limit.
-    pub fn is_silent(&self, state: &State, directory: &Directory, now_ms: u64) -> bool {
-        let limit_ms = u64::from(directory.silence_limit_s) * 1_000;
-        limit_ms != 0 && now_ms > self.last_contact_ms(state) + limit_ms
+    /// By how much the time without a successful request exceeds the directory's limit.
+    pub fn overdue_ms(&self, state: &State, directory: &Directory, now_ms: u64) -> u64 {
+        match u64::from(directory.silence_limit_s) {
+            0 => 0,
+            limit_s => now_ms.saturating_sub(self.last_contact_ms(state) + limit_s * 1_000),
+        }
     }
 }
 
@@ -97,7 +100,12 @@ impl FailedRequest {
             None if is_group => state.find(name()).map(of_group),
             None => state.find(name()).map(of_user),
         };
+        // Another attribute may have been written, while the leaver stays active.
+        let is_leaver = matches!(self.action(), ScimAction::DisableUser | ScimAction::DeleteUser);
         match found {
+            Some((id, _)) if is_leaver && state.by_id::<User>(id).is_some_and(|user| user.active) => {
+                state.by_id::<LastWrite>(id).is_none_or(|last| last.activated_ms < self.at_ms)
+            }
             Some((id, created_ms)) => pushed_ms(state, id).max(created_ms) < self.at_ms,
             // Otherwise it has been deleted since.
             None => self.status == 404 || self.target.is_none_or(|id| id > state.position()),
@@ -160,6 +168,8 @@ mod tests {
         push(&mut replica, ann, "ann");
         assert_eq!(report(&mut replica, &failures), ["BOB", "eve", "new"]);
         push(&mut replica, bob, "bob");
+        push(&mut replica, eve, "eve");
+        assert_eq!(report(&mut replica, &failures), ["eve", "new"], "she is still active");
         replica.done(replica.directory(), Body::DeleteUser(DeleteUser { id: eve, version: None }));
         replica.user("new");
         assert_eq!(report(&mut replica, &failures), [""; 0]);
@@ -193,7 +203,7 @@ mod tests {
         let id = replica.directory().id.unwrap();
         let is_silent_in = |replica: &Replica, ms: u64| {
             let state = &replica.state;
-            Provisioning::of(state, id).is_silent(state, &state.by_id(id).unwrap(), state.time_ms() + ms)
+            Provisioning::of(state, id).overdue_ms(state, &state.by_id(id).unwrap(), state.time_ms() + ms) > 0
         };
         assert_eq!(
             replica.refused(replica.owner(), change(&replica, DirectoryChange::SilenceLimit(1))),

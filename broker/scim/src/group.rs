@@ -144,7 +144,7 @@ async fn change(
     let mut attempt = 0;
     let mut refused_name: Option<Error> = None;
     loop {
-        let (mut change, unknown, nested) = context.build(attempt > 0, build).await?;
+        let (mut change, unknown, nested) = context.build(asked, attempt > 0, build).await?;
         if refused_name.is_some() {
             change.display_name = None;
         }
@@ -171,7 +171,7 @@ async fn change(
                 };
                 return Ok(marked(answer, &changed));
             }
-            Err(problem) if problem.code == "version_mismatch" && asked.if_match.is_none() => {
+            Err(problem) if problem.code == "version_mismatch" && !asked.names_version() => {
                 if attempt > ATTEMPTS_MAX {
                     return Err(Problem::unavailable("busy", "other requests keep changing this group").into());
                 }
@@ -196,7 +196,7 @@ pub(super) async fn delete(State(context): State<Arc<ScimContext>>, Path(id): Pa
         let version = asked.precondition(group.version, &group_tag(&group))?;
         Ok(Body::DeleteGroup(DeleteGroup { id: group.id(), version }))
     };
-    let body = context.build(false, |state, freshness| std::future::ready(build(&state, freshness))).await?;
+    let body = context.build(&asked, false, |state, freshness| std::future::ready(build(&state, freshness))).await?;
     let changed = context.change(&asked.caller, &asked.wanted, "group.delete", &format!("group/{id}"), body).await?;
     Ok(marked(StatusCode::NO_CONTENT.into_response(), &changed))
 }

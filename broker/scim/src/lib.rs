@@ -223,6 +223,11 @@ impl Asked {
         }
     }
 
+    /// Returns true if the request applies only to certain versions.
+    fn names_version(&self) -> bool {
+        self.if_match.as_ref().is_some_and(|tags| tags.iter().all(|tag| tag != "*"))
+    }
+
     fn is_unchanged(&self, tag: &str) -> bool {
         self.if_none_match.as_ref().is_some_and(|tags| is_among(tags, tag))
     }
@@ -251,12 +256,20 @@ type Answer = Result<Response, Error>;
 
 impl ScimContext {
     /// Builds a command from this broker's own state, which saves a round trip to the leader. The leader checks the version of
-    /// what was read, so only a refusal needs the newest state, and a repetition after a mismatch.
-    async fn build<T, F>(&self, is_repeated: bool, build: impl Fn(Arc<State>, Freshness) -> F) -> Result<T, Error>
+    /// what was read, so only a refusal needs the newest state, a repetition after a mismatch, and a request with a version of its own.
+    async fn build<T, F>(
+        &self,
+        asked: &Asked,
+        is_repeated: bool,
+        build: impl Fn(Arc<State>, Freshness) -> F,
+    ) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
     {
-        if !is_repeated && let Ok(command) = build(self.cluster.state(), Freshness::Local).await {
+        if !is_repeated
+            && !asked.names_version()
+            && let Ok(command) = build(self.cluster.state(), Freshness::Local).await
+        {
             return Ok(command);
         }
         build(self.newest().await?, Freshness::Newest).await

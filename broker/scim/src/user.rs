@@ -151,7 +151,7 @@ async fn write(
             let action = if user.active && !fields.active { "user.disable" } else { route };
             Ok((action, Body::ReplaceUser(ReplaceUser { id: user.id(), version, keeps_active, fields })))
         };
-        let (action, body) = context.build(attempt > 0, |state, _| std::future::ready(build(&state))).await?;
+        let (action, body) = context.build(asked, attempt > 0, |state, _| std::future::ready(build(&state))).await?;
         let wanted = asked.wanted.of_attempt(route, attempt);
         attempt += 1;
         match context.change(&asked.caller, &wanted, action, &format!("user/{id}"), body).await {
@@ -159,7 +159,7 @@ async fn write(
                 let state = changed.state(context)?;
                 return Ok(marked(answer(asked, &state, StatusCode::OK, &own(asked, &state, id)?), &changed));
             }
-            Err(problem) if problem.code == "version_mismatch" && asked.if_match.is_none() => {
+            Err(problem) if problem.code == "version_mismatch" && !asked.names_version() => {
                 if attempt > ATTEMPTS_MAX {
                     return Err(Problem::unavailable("busy", "other requests keep changing this user").into());
                 }
@@ -191,7 +191,8 @@ pub(super) async fn delete(State(context): State<Arc<ScimContext>>, Path(id): Pa
         Ok(Body::DeleteUser(DeleteUser { id: user.id(), version }))
     };
     let deleted = async {
-        let body = context.build(false, |state, freshness| std::future::ready(build(&state, freshness))).await?;
+        let body =
+            context.build(&asked, false, |state, freshness| std::future::ready(build(&state, freshness))).await?;
         let changed = context.change(&asked.caller, &asked.wanted, "user.delete", &format!("user/{id}"), body).await?;
         Ok(marked(StatusCode::NO_CONTENT.into_response(), &changed))
     };

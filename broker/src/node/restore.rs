@@ -119,8 +119,10 @@ pub fn restore(config: &Valid, options: &Options) -> Result<Restored, Error> {
     replayed.problems.retain(|problem| seen.insert(problem.clone()));
     options.revocations.iter().try_for_each(|path| revocations::read(path, saved, &mut evidence))?;
     let dirs = options.revocations.iter().chain(&options.issuer).filter(|path| path.is_dir());
-    for dir in dirs.chain(survivors.iter().map(|survivor| &survivor.path)) {
-        match crate::edge::stored_shut_outs(&dir.join("node")) {
+    let node_dirs =
+        Vec::from_iter(dirs.chain(survivors.iter().map(|survivor| &survivor.path)).map(|dir| dir.join("node")));
+    for dir in &node_dirs {
+        match crate::edge::stored_shut_outs(dir) {
             Ok(shut_outs) => evidence.read_shut_outs(shut_outs),
             Err(error) => replayed.problems.push(error.to_string()),
         }
@@ -179,6 +181,8 @@ pub fn restore(config: &Valid, options: &Options) -> Result<Restored, Error> {
     if let Some(key) = recovery_key(options, &survivors) {
         key.store(&config.node_dir()).map_err(|source| Error::file(&config.node_dir(), source))?;
     }
+    selvedge_broker_scim::provisioning::inherit(&node_dirs, &config.node_dir())
+        .map_err(|source| Error::file(&config.node_dir(), source))?;
     record(&dir, options, &begun, &left_out, now_ms)?;
     if !beyond.lost.is_empty() {
         let path = dir.path().join(CHANGES_TO_REPEAT);

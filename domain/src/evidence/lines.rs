@@ -9,7 +9,7 @@ use super::saved::{self, Deleted, SavedChange, SavedEvent, SavedRecord, SavedRow
 use crate::audit::{Change, lost};
 use crate::command::{Disabled, Subject};
 use crate::decide::Beyond;
-use crate::rows::EnrolKind;
+use crate::rows::{Device, EnrolKind, User};
 use crate::{Id, State};
 
 /// Reads a line of `selvedge events --json`, or an audit record as stored or as a log receiver got it. Returns false if
@@ -43,6 +43,9 @@ pub(super) fn take(
         {
             return Err(serde::de::Error::custom(format!("`{field}` is hashed, so it may hide a revocation")));
         }
+        if change.outcome == "held" {
+            beyond.lost.extend(held(state, &change.target).map(|text| (state.position(), text)));
+        }
         if let Some(position) = change.position.filter(|at| change.outcome == "done" && *at > state.complete_upto()) {
             for one in saved::changes(line) {
                 people.read_change(position, &one);
@@ -62,6 +65,19 @@ pub(super) fn take(
         }
     }
     Ok(record.is_some())
+}
+
+/// Describes a shut-out whose subject has access in a state. Its record has no position, so it may have been undone since.
+fn held(state: &State, target: &str) -> Option<String> {
+    let (kind, id) = target.split_once('/')?;
+    let id = id.parse().ok()?;
+    let user = state.by_id::<User>(id).filter(User::is_enabled).map(|user| user.user_name);
+    let device =
+        || state.by_id::<Device>(id).filter(|device| !device.revoked && !device.disabled).map(|device| device.name);
+    Some(format!(
+        "{kind} `{}` was shut out during an outage: disable them, unless that was undone",
+        user.or_else(device)?
+    ))
 }
 
 fn take_row(row: SavedRow, state: &State, beyond: &mut Beyond) {

@@ -19,7 +19,14 @@ pub struct Suspension {
     pub answers: Vec<SuspensionAnswer>,
 }
 
-by_id!(Suspension, Table::Suspension, |_row| Vec::new());
+by_id!(Suspension, Table::Suspension, |row| Vec::from_iter(row.is_counted().then(|| IndexKey::Listed(Id::default()))));
+
+impl Suspension {
+    /// Returns true if it counts towards the limit. Refusals do not, or a revoked credential could use that up.
+    pub(crate) fn is_counted(&self) -> bool {
+        self.answers.iter().any(|answer| answer.outcome() == SuspensionOutcome::Suspended)
+    }
+}
 
 /// The leader's answer to one shut-out.
 #[derive(Clone, PartialEq, prost::Message)]

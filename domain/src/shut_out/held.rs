@@ -92,8 +92,7 @@ impl Held {
             if !matches!(shut_out.order(), Order::DisableDevice | Order::RevokeDevice) {
                 return;
             }
-            self.browsers
-                .extend(device.user.into_iter().chain(state.login_on(device.id()).and_then(|login| login.user)));
+            self.browsers.extend(state.users_of(&device));
         }
         self.subjects.insert(shut_out.subject);
     }

@@ -14,7 +14,7 @@ use crate::rows::{AdminRole, Bar, Device, LastWrite, Login, Suspension, Suspensi
 use crate::{Id, Permission, State};
 pub use held::{Added, HELD_PER_CREDENTIAL_MAX, Held};
 
-/// Users and devices whose shut-outs the log remembers. The leader takes no more until it has forgotten some.
+/// Users and devices that can be suspended in a week.
 pub const SUSPENSIONS_MAX: usize = 10_000;
 /// Longest text in a shut-out.
 pub(crate) const TEXT_BYTES_MAX: usize = 1_024;
@@ -81,7 +81,7 @@ pub struct Orderer {
     /// As in [`Actor`].
     #[prost(message, required, tag = "2")]
     pub id: Id,
-    /// As in [`Actor`].
+    /// As in [`Actor`]; for a sign-in, that of its user.
     #[prost(uint64, tag = "3")]
     pub generation: u64,
     /// When it expires; 0 for never.
@@ -96,34 +96,49 @@ pub struct Orderer {
     /// Name of the directory, token or administrator.
     #[prost(string, tag = "7")]
     pub name: String,
+    /// The user of a sign-in, whose row is deleted once it has expired.
+    #[prost(message, optional, tag = "8")]
+    pub user: Option<Id>,
 }
 
 impl Orderer {
     /// Describes an actor as of a state.
     pub fn new(state: &State, actor: &Actor, label: String, name: String) -> Self {
         let id = actor.id.unwrap_or_default();
+        let login = state.by_id::<Login>(id);
         let token_ms = state.by_id::<Token>(id).map(|token| token.expires_ms);
-        let expires_ms = token_ms.or_else(|| Some(state.by_id::<Login>(id)?.expires_ms));
+        let expires_ms = token_ms.or(login.as_ref().map(|login| login.expires_ms));
         // The last owner's token outlives its expiry.
         let expires_ms = expires_ms.filter(|expires_ms| *expires_ms > state.time_ms()).unwrap_or(0);
         let rank = state.rank_of(actor) as i32;
-        Self { kind: actor.kind as i32, id, generation: actor.generation, expires_ms, rank, label, name }
+        let (user, generation) = login.map_or((None, actor.generation), |login| (login.user, login.user_generation));
+        Self { kind: actor.kind as i32, id, generation, expires_ms, rank, label, name, user }
     }
 
     fn has_expired(&self, now_ms: u64) -> bool {
         (1..=now_ms).contains(&self.expires_ms)
     }
 
+    /// Returns true if the credential may give an order, or could if it had not expired.
     fn may(&self, state: &State, order: Order) -> bool {
+        let permission = match order {
+            Order::Deactivate => return state.directory_generation(self.id) == Some(self.generation),
+            Order::DisableUser | Order::DisableDevice => Permission::Disable,
+            Order::RevokeDevice => Permission::Manage,
+        };
         let actor = Actor { kind: self.kind(), id: Some(self.id), generation: self.generation };
-        let has = |permission| state.need(&actor, permission).is_ok() && state.suspending_maker(&actor).is_none();
-        match order {
-            Order::Deactivate => {
-                actor.kind == ActorKind::Directory && state.directory_generation(self.id) == Some(self.generation)
-            }
-            Order::DisableUser | Order::DisableDevice => has(Permission::Disable),
-            Order::RevokeDevice => has(Permission::Manage),
-        }
+        let token_may = |token: Token| !token.revoked && token.role().permits(permission);
+        let user_may = |user: User| {
+            user.is_enabled()
+                && user.generation == self.generation
+                && state.roles_of(&user).any(|role| role.permits(permission))
+        };
+        let is_permitted = match self.user {
+            _ if !self.has_expired(state.time_ms()) => state.need(&actor, permission).is_ok(),
+            Some(user) => state.by_id(user).is_some_and(user_may),
+            None => state.by_id(self.id).is_some_and(token_may),
+        };
+        is_permitted && state.suspending_maker(&actor).is_none()
     }
 }
 
@@ -210,8 +225,7 @@ impl ShutOut {
 
     /// What the leader answers. A credential that has merely expired during the outage still counts.
     pub(crate) fn judge(&self, state: &State) -> SuspensionOutcome {
-        let is_revoked_token = state.by_id::<Token>(self.by.id).is_some_and(|token| token.revoked);
-        if is_revoked_token || !(self.by.may(state, self.order()) || self.by.has_expired(state.time_ms())) {
+        if !self.by.may(state, self.order()) {
             SuspensionOutcome::CredentialRevoked
         } else if state.are_last_owners(&[self.subject]) {
             SuspensionOutcome::LastOwner

@@ -79,6 +79,7 @@ fn a_recovery_from_the_last_broker_keeps_its_shut_outs() {
     let begun = crate::restore::restore(deployment, &["recover", "--from", text(&before)]);
     assert_eq!(begun["disabled_beyond"], 1, "{begun}");
     assert_eq!(deployment.json(&["user", "show", "ann@test.example"])["active"], false);
+    deployment.wait_for_finding("could not disable user `ann@test.example`");
 }
 
 #[test]

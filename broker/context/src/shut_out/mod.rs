@@ -105,15 +105,19 @@ impl BrokerContext {
         Some(Ok(detail))
     }
 
-    /// Returns true if a shut-out covers the administrator who is calling, or who created the caller's token.
+    /// Returns true if a shut-out covers the administrator who is calling, their device, or whoever created the caller's token.
+    /// Without a lease nobody is, or a revoked credential could keep all others from shutting anybody out.
     pub(crate) fn is_shut_out(&self, caller: &Caller) -> bool {
         let Some(edge) = &self.edge else { return false };
         let state = self.cluster.state();
         let held = edge.shut_outs();
         let makers = || state.makers(state.by_id::<Token>(caller.id).and_then(|token| token.maker));
-        caller.directory.is_none()
-            && held.all().len() > 0
-            && (held.covers(caller.id) || makers().any(|maker| held.covers(maker.id)))
+        let has_lost_device =
+            || held.covers_browser(caller.id) && held.all().all(|shut_out| caller.actor.id != Some(shut_out.by.id));
+        held.all().len() > 0
+            && caller.directory.is_none()
+            && self.cluster.lease().open()
+            && (held.covers(caller.id) || has_lost_device() || makers().any(|maker| held.covers(maker.id)))
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use selvedge_broker_audit::AdminChange;
 use selvedge_domain::rows::{BrokerRole, SuspensionOutcome};
-use selvedge_domain::shut_out::ShutOut;
+use selvedge_domain::shut_out::{Order, ShutOut};
 use selvedge_domain::{Asker, Body};
 use selvedge_proto::jobs;
 use tokio::task::JoinSet;
@@ -37,9 +37,11 @@ pub async fn settle(context: Arc<BrokerContext>) {
             held.extend(edge.shut_outs().all().cloned());
         }
         let mut answered = Vec::new();
-        // An order of an administrator who is shut out later still counts.
+        // An administrator's orders count only until their own shut-out, so they keep their place among the others.
         held.sort_by_key(|shut_out| shut_out.at_ms);
-        for some in held.chunks(PROPOSALS_MAX) {
+        let are_independent =
+            |one: &ShutOut, next: &ShutOut| [one, next].iter().all(|shut_out| shut_out.order() == Order::Deactivate);
+        for some in held.chunk_by(are_independent).flat_map(|run| run.chunks(PROPOSALS_MAX)) {
             let proposals = JoinSet::from_iter(some.iter().map(|shut_out| propose(context.clone(), shut_out.clone())));
             let before = answered.len();
             answered.extend(proposals.join_all().await.into_iter().flatten());

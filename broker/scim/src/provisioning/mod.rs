@@ -7,14 +7,17 @@ mod report;
 mod status;
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use axum::extract::Request;
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
-use selvedge_api::record::AdminChange;
+use selvedge_api::record::{AdminChange, Record};
+use selvedge_broker_context::Problem;
 use selvedge_broker_context::auth::bearer;
 use selvedge_broker_context::route::Source;
 use selvedge_broker_context::shut_out::HELD_CODE;
+use selvedge_cluster::ProposeError;
 use selvedge_domain::provisioning::TEXT_BYTES_MAX;
 use selvedge_domain::rows::{Directory, FailedRequest, ScimAction, User};
 use selvedge_domain::state::IndexKey;
@@ -23,11 +26,16 @@ use selvedge_domain::{Credential, Id, State, printable};
 use crate::error::Error;
 use crate::{BASE, ScimContext};
 pub(crate) use report::Unreported;
-pub use report::report;
+pub use report::{inherit, report};
 pub use status::{findings, status};
 
-/// A SCIM request whose response is yet to come.
+const RATE_LIMITED: &str = "too_many";
+
+/// A SCIM request whose response is yet to come. If it is dropped, the directory has stopped waiting.
 pub struct Observed {
+    context: Arc<ScimContext>,
+    /// None once it has been answered.
+    begun_ms: Option<u64>,
     token_sha256: [u8; 32],
     source: Option<SocketAddr>,
     /// None unless it writes a user or group.
@@ -38,7 +46,7 @@ pub struct Observed {
 
 impl Observed {
     /// None if the request has no bearer token.
-    pub fn request(request: &Request) -> Option<Self> {
+    pub fn request(context: &Arc<ScimContext>, request: &Request) -> Option<Self> {
         let token_sha256 = Credential::new(bearer(request.headers())?).sha256();
         let path = request.uri().path().strip_prefix(BASE)?.trim_start_matches('/');
         let (kind, target) = path.split_once('/').unwrap_or((path, ""));
@@ -53,55 +61,81 @@ impl Observed {
             _ => None,
         };
         let source = request.extensions().get::<Source>().map(|source| source.0);
-        Some(Self { token_sha256, source, action, target: target.to_owned() })
+        let begun_ms = Some(context.cluster.state().time_after(context.cluster.now_ms()));
+        Some(Self { context: context.clone(), begun_ms, token_sha256, source, action, target: target.to_owned() })
     }
 
     /// Notes a success, or records a failure.
-    pub async fn answered(self, context: &ScimContext, status: StatusCode, failure: Option<Failure>) {
+    pub fn answered(mut self, response: &Response) -> impl Future<Output = ()> + use<> {
+        self.begun_ms = None;
+        let context = self.context.clone();
         let state = context.cluster.state();
         let at_ms = state.time_after(context.cluster.now_ms());
-        let current = state.find::<Directory>(IndexKey::secret(&self.token_sha256));
-        let Some(Failure(error)) = failure else {
-            current.iter().for_each(|directory| context.unreported.succeeded(directory.id(), at_ms));
-            return;
-        };
-        let is_rejected = status == StatusCode::UNAUTHORIZED;
-        // Only the 401s of a former token count: their rate is limited, and it may have been stolen.
-        let former =
-            || state.rows::<Directory>().find(|directory| is_rejected && directory.had_token(&self.token_sha256));
-        let Some(directory) = current.or_else(former) else { return };
-        let failure =
-            FailedRequest { at_ms, status: status.as_u16().into(), reason: text(&error.detail), ..Default::default() };
-        if is_rejected {
-            context.unreported.failed(directory.id(), failure.clone());
+        let status = response.status();
+        let mut record = None;
+        if status.is_client_error() || status.is_server_error() {
+            let plain =
+                || Error { status, ..Error::value(status.canonical_reason().unwrap_or_default().to_lowercase()) };
+            record = self.failed(&state, at_ms, response.extensions().get().cloned().unwrap_or_else(plain));
+        } else if context.cluster.lease().open()
+            && let Some(directory) = state.find::<Directory>(IndexKey::secret(&self.token_sha256))
+        {
+            context.unreported.succeeded(directory.id(), at_ms);
         }
-        let Some(action) = self.action else { return };
-        let action = if error.disables { ScimAction::DisableUser } else { action };
+        async move {
+            if let Some(record) = record {
+                context.audit.note_change(record).await;
+            }
+        }
+    }
+
+    /// Notes a failure, and returns its audit record unless it has one.
+    fn failed(&self, state: &State, at_ms: u64, error: Error) -> Option<AdminChange> {
+        let unreported = &self.context.unreported;
+        let failure = FailedRequest {
+            at_ms,
+            status: error.status.as_u16().into(),
+            reason: text(&error.detail),
+            ..Default::default()
+        };
+        let directory = match state.find::<Directory>(IndexKey::secret(&self.token_sha256)) {
+            Some(directory) => directory,
+            // A former token may have been stolen, so it counts only within the rate limit for wrong credentials.
+            None if error.code == RATE_LIMITED => return None,
+            None => {
+                let directory = state.rows::<Directory>().find(|directory| directory.had_token(&self.token_sha256))?;
+                unreported.failed(directory.id(), failure.clone());
+                directory
+            }
+        };
+        let action = if error.disables { ScimAction::DisableUser } else { self.action? };
         let target = self.target.parse().ok();
         let name = match target {
-            Some(id) => name_of(&state, directory.id(), id).unwrap_or_default(),
+            Some(id) => name_of(state, directory.id(), id).unwrap_or_default(),
             None if self.target.is_empty() => error.name,
-            None => self.target,
+            None => self.target.clone(),
         };
         let failure = FailedRequest { action: action as i32, target, name: text(&name), ..failure };
-        let is_new = context.unreported.failed(directory.id(), failure.clone());
-        // Those two have a record already, and nothing limits how often a request is rate limited.
-        if !is_rejected && error.code != HELD_CODE && (is_new || error.code != "too_many") {
-            let source = self.source.map(|source| source.to_string()).unwrap_or_default();
-            context.audit.note_change(AdminChange { source, ..record(&directory, failure, error.code) }).await;
+        let is_new = unreported.failed(directory.id(), failure.clone());
+        let has_record = error.status == StatusCode::UNAUTHORIZED || error.code == HELD_CODE;
+        // Nothing limits how often a request is rate limited.
+        if has_record || (error.code == RATE_LIMITED && !is_new) {
+            return None;
         }
+        let source = self.source.map(|source| source.to_string()).unwrap_or_default();
+        Some(AdminChange { source, ..record(&directory, failure, error.code) })
     }
 }
 
-/// Why a request has failed.
-pub struct Failure(Error);
-
-impl Failure {
-    /// None if the response is a success.
-    pub fn of(response: &Response) -> Option<Self> {
-        let status = response.status();
-        let plain = || Error::value(status.canonical_reason().unwrap_or_default().to_lowercase());
-        (status.as_u16() >= 400).then(|| Self(response.extensions().get().cloned().unwrap_or_else(plain)))
+impl Drop for Observed {
+    fn drop(&mut self) {
+        // Dated at its beginning, so that the write itself settles the failure if it has been applied.
+        let (Some(begun_ms), Some(_)) = (self.begun_ms, self.action) else { return };
+        let detail = "the directory closed the connection before the change was confirmed".to_owned();
+        let error = Error { detail, ..Problem::from(ProposeError::Unknown).into() };
+        if let Some(record) = self.failed(&self.context.cluster.state(), begun_ms, error) {
+            self.context.audit.note(&Record::AdminChange(record));
+        }
     }
 }
 

@@ -96,7 +96,7 @@ impl ScimContext {
 /// Reports to the log, and keeps the directories' metrics up to date.
 pub async fn report(context: Arc<ScimContext>, node_dir: PathBuf) {
     let path = node_dir.join(FILE);
-    let mut saved: Vec<Provisioning> = state_file::or_report(state_file::json(&path, CURE)).unwrap_or_default();
+    let mut saved = load(&node_dir);
     for report in &saved {
         context.unreported.change(report.id(), |own| {
             own.overflowed_ms = own.overflowed_ms.max(report.overflowed_ms);
@@ -129,6 +129,16 @@ pub async fn report(context: Arc<ScimContext>, node_dir: PathBuf) {
         }
         jobs::pause(INTERVAL).await;
     }
+}
+
+/// Gives a restored broker the failures that earlier brokers were yet to report. Takes their directories `node`.
+pub fn inherit(earlier: &[PathBuf], node_dir: &Path) -> std::io::Result<()> {
+    let reports = Vec::from_iter(earlier.iter().flat_map(|dir| load(dir)));
+    private_file::replace(&node_dir.join(FILE), &serde_json::to_vec(&reports)?)
+}
+
+fn load(node_dir: &Path) -> Vec<Provisioning> {
+    state_file::or_report(state_file::json(&node_dir.join(FILE), CURE)).unwrap_or_default()
 }
 
 async fn save(path: &Path, reports: &[Provisioning]) -> std::io::Result<()> {

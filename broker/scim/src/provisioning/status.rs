@@ -14,7 +14,7 @@ use crate::ScimContext;
 const FAILED_REQUESTS: &str = "selvedge_directory_failed_requests";
 const LAST_WRITE: &str = "selvedge_directory_last_write_timestamp_seconds";
 const LAST_FAILURE: &str = "selvedge_directory_last_failure_timestamp_seconds";
-const SILENT: &str = "selvedge_directory_silent";
+const OVERDUE: &str = "selvedge_directory_overdue_seconds";
 
 /// None if the directory has never had a SCIM token.
 pub fn status(context: &ScimContext, state: &State, directory: &Directory) -> Option<ProvisioningStatus> {
@@ -29,7 +29,7 @@ pub fn status(context: &ScimContext, state: &State, directory: &Directory) -> Op
         failures: row.failures.iter().map(view).collect(),
         overflowed: row.overflowed_ms != 0,
         silence_limit_s: (directory.silence_limit_s != 0).then_some(directory.silence_limit_s),
-        silent: row.is_silent(state, directory, context.cluster.now_ms()),
+        silent: row.overdue_ms(state, directory, context.cluster.now_ms()) > 0,
     })
 }
 
@@ -92,7 +92,7 @@ fn of_directory(context: &ScimContext, state: &State, directory: &Directory) -> 
         let since_ms = writes.first().map(|failure| failure.at_ms);
         findings.push(finding(FindingKind::DirectoryWritesFailed, count + &example, next).since(since_ms));
     }
-    if row.is_silent(state, directory, context.cluster.now_ms()) {
+    if row.overdue_ms(state, directory, context.cluster.now_ms()) > 0 {
         let limit = span(u64::from(directory.silence_limit_s) * 1_000);
         let problem =
             format!("has sent no successful request for more than {limit}, so users who left may keep their access");
@@ -112,7 +112,7 @@ impl Gauges {
         metrics::describe_gauge!(FAILED_REQUESTS, "SCIM requests that failed, and were neither repeated nor dismissed");
         metrics::describe_gauge!(LAST_WRITE, "time of a directory's last successful SCIM write");
         metrics::describe_gauge!(LAST_FAILURE, "time of a directory's last failed SCIM request");
-        metrics::describe_gauge!(SILENT, "1 if a directory has been silent for longer than its limit");
+        metrics::describe_gauge!(OVERDUE, "how long a directory's silence has exceeded its limit");
         Self(BTreeSet::new())
     }
 
@@ -120,22 +120,23 @@ impl Gauges {
         let mut deleted = std::mem::take(&mut self.0);
         for directory in state.rows::<Directory>() {
             if let Some(status) = status(context, state, &directory) {
-                set(&directory.name, &status);
+                let row = context.unreported.current(state, directory.id());
+                set(&directory.name, &status, row.overdue_ms(state, &directory, context.cluster.now_ms()));
                 deleted.remove(&directory.name);
                 self.0.insert(directory.name);
             }
         }
-        deleted.iter().for_each(|name| set(name, &ProvisioningStatus::default()));
+        deleted.iter().for_each(|name| set(name, &ProvisioningStatus::default(), 0));
     }
 }
 
-fn set(directory: &str, status: &ProvisioningStatus) {
+fn set(directory: &str, status: &ProvisioningStatus, overdue_ms: u64) {
     let seconds = |ms: Option<u64>| ms.unwrap_or(0) / 1_000;
     for (name, value) in [
         (FAILED_REQUESTS, status.failures.len() as u64 + u64::from(status.overflowed)),
         (LAST_WRITE, seconds(status.last_write_ms)),
         (LAST_FAILURE, seconds(status.last_failure.as_ref().map(|failure| failure.at_ms))),
-        (SILENT, u64::from(status.silent)),
+        (OVERDUE, overdue_ms.div_ceil(1_000)),
     ] {
         metrics::gauge!(name, "directory" => directory.to_owned()).set(value as f64);
     }

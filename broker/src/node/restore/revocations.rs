@@ -198,6 +198,14 @@ mod tests {
     }
 
     #[test]
+    fn a_shut_out_that_no_quorum_confirmed_is_listed() {
+        let held =
+            r#"{"kind":"admin.change","action":"user.disable","target":"user/1-14","outcome":"held","position":null}"#;
+        let (_, text) = merged(held).unwrap().lost.pop_first().unwrap();
+        assert!(text.starts_with("user `ann` was shut out"), "{text}");
+    }
+
+    #[test]
     fn later_rotations_of_the_ca_are_listed() {
         let beyond = merged(
             r#"{"id":"1-101","event":"ca.put","row":{"fingerprint":"aa","phase":"idle","emergency":false}}

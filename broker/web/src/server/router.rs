@@ -16,7 +16,7 @@ use selvedge_broker_context::{Problem, REQUESTS_REFUSED_TOTAL, rejection};
 use selvedge_broker_core::overload::Work;
 use selvedge_broker_identity::login;
 use selvedge_broker_scim as scim;
-use selvedge_broker_scim::provisioning::{Failure, Observed};
+use selvedge_broker_scim::provisioning::Observed;
 use selvedge_cluster::Mode;
 use tower::ServiceExt as _;
 
@@ -233,7 +233,7 @@ async fn every_request(State(context): State<Arc<Context>>, request: Request, ne
     let is_for_programs = ["api", "scim", "enrol"].contains(&surface) || request.uri().path().starts_with("/login/v1/");
     let (method, uri) = (request.method().clone(), request.uri().clone());
     let viewer = no_quorum::Viewer::of(&request);
-    let observed = if surface == "scim" { Observed::request(&request) } else { None };
+    let observed = if surface == "scim" { Observed::request(&context.scim, &request) } else { None };
     let mut response = if let Err(problem) = old_builds::check(uri.path(), request.headers()) {
         shape(problem)
     } else if context.cluster.state().cluster().is_none() {
@@ -263,8 +263,7 @@ async fn every_request(State(context): State<Arc<Context>>, request: Request, ne
         shape(Problem::unavailable("busy", "too many concurrent requests"))
     };
     if let Some(observed) = observed {
-        let (status, failure) = (response.status(), Failure::of(&response));
-        observed.answered(&context.scim, status, failure).await;
+        observed.answered(&response).await;
     }
     if accepts_pages && !is_for_programs {
         response = login::as_page(response, surface == "console").await;

@@ -109,9 +109,8 @@ pub(crate) fn revoke(draft: &mut Draft, revoke: &Revoke) -> Result<(), Rejected>
     let device = if let Subject::Device(id) = subject { draft.state.by_id::<Device>(id) } else { None };
     void(draft, subject)?;
     let kinds = [CredentialKind::Login, CredentialKind::PortalToken];
-    device
-        .filter(|device| !device.revoked)
-        .map_or(Ok(()), |device| super::sign_out::device_lost(draft, &device, &kinds))
+    let Some(device) = device.filter(|device| !device.revoked) else { return Ok(()) };
+    super::sign_out::device_lost(draft, &device, &kinds, draft.actor.id)
 }
 
 pub(crate) fn move_connector(draft: &mut Draft, change: &MoveConnector) -> Result<(), Rejected> {

@@ -21,25 +21,28 @@ pub(crate) fn disable(draft: &mut Draft, disable: &Disable) -> Result<(), Reject
     let rank = own_rank(draft);
     match subject {
         Disabled::User(id) if disable.disabled => disable_user(draft, id, rank),
-        Disabled::Device(id) if disable.disabled => disable_device(draft, id, rank, &[CredentialKind::Login]),
+        Disabled::Device(id) if disable.disabled => {
+            disable_device(draft, id, rank, &[CredentialKind::Login], draft.actor.id)
+        }
         Disabled::User(id) => enable_user(draft, id),
         Disabled::Device(id) => enable_device(draft, id),
     }
 }
 
-/// Disables a device, and revokes these kinds of its users' credentials.
+/// Disables a device, and revokes these kinds of its users' credentials, except the one that `ordered` it.
 pub(super) fn disable_device(
     draft: &mut Draft,
     id: Id,
     rank: AdminRole,
     ended: &[CredentialKind],
+    ordered: Option<Id>,
 ) -> Result<(), Rejected> {
     let old = unrevoked_device(draft, id)?;
     let device = Device { disabled: true, disabled_by: highest([rank, old.disabled_by()]) as i32, ..old.clone() };
     if device != old {
         draft.emit(Event::DevicePut(device));
     }
-    if old.disabled { Ok(()) } else { super::sign_out::device_lost(draft, &old, ended) }
+    if old.disabled { Ok(()) } else { super::sign_out::device_lost(draft, &old, ended, ordered) }
 }
 
 fn enable_device(draft: &mut Draft, id: Id) -> Result<(), Rejected> {

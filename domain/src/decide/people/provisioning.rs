@@ -4,7 +4,7 @@ use super::bar;
 use crate::command::{ChangeDirectory, DirectoryChange, Disable, Disabled, Rejected, RejectedCode};
 use crate::decide::{Draft, invalid, not_found};
 use crate::provisioning::{FAILURES_MAX, SILENCE_LIMIT_S, TEXT_BYTES_MAX};
-use crate::rows::{Directory, FailedRequest, LastWrite, Provisioning};
+use crate::rows::{Device, Directory, FailedRequest, LastWrite, Provisioning, Token};
 use crate::{Body, Event, Id, Permission};
 
 /// Notes the time of a successful command that can settle a failed request or a shut-out.
@@ -12,6 +12,9 @@ pub(crate) fn note_write(draft: &mut Draft, body: &Body) {
     let now_ms = draft.now_ms();
     match body {
         Body::Disable(Disable { subject: Some(Disabled::User(id) | Disabled::Device(id)), disabled: false }) => {
+            if acts_for(draft, *id) {
+                return;
+            }
             let enabled_by = bar::own_rank(draft) as i32;
             return update(draft, *id, |last| LastWrite { enabled_ms: now_ms, enabled_by, ..last });
         }
@@ -26,6 +29,15 @@ pub(crate) fn note_write(draft: &mut Draft, body: &Body) {
     if let Some(directory) = draft.actor.id {
         update(draft, directory, |last| LastWrite { pushed_ms: now_ms, ..last });
     }
+}
+
+/// Returns true if the actor is this user or a user of this device, or a token of theirs. They may be the leaver or the thief.
+fn acts_for(draft: &Draft, subject: Id) -> bool {
+    let state = &*draft.state;
+    let (_, Some(author)) = draft.author() else { return false };
+    let users = state.by_id::<Device>(subject).map_or_else(|| vec![subject], |device| state.users_of(&device));
+    let makers = state.makers(state.by_id::<Token>(author).and_then(|token| token.maker));
+    makers.map(|maker| maker.id).chain([author]).any(|id| users.contains(&id))
 }
 
 fn update(draft: &mut Draft, id: Id, change: impl FnOnce(LastWrite) -> LastWrite) {

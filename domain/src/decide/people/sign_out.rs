@@ -3,8 +3,6 @@
 //! **Invariant:** they end when the user's identity provider refuses them or is removed, but not when a login expires or
 //! the provider is unreachable. Like any device, a phone loses its login and stays enrolled.
 
-use std::collections::BTreeSet;
-
 use super::maker;
 use crate::credential::{CredentialKind, Issued};
 use crate::decide::{Draft, not_found};
@@ -29,19 +27,33 @@ pub(crate) fn next_generation(draft: &mut Draft, user: User) -> Result<(), Rejec
 }
 
 /// After a device was revoked or disabled: revokes these kinds of its users' credentials, unless they belong to another device.
-/// Nothing says which of them its browser has. The actor's own sign-in stays.
-pub(crate) fn device_lost(draft: &mut Draft, device: &Device, kinds: &[CredentialKind]) -> Result<(), Rejected> {
-    let signed_in = draft.state.login_on(device.id()).and_then(|login| login.user);
-    let users = BTreeSet::from_iter(device.user.into_iter().chain(signed_in));
+/// Nothing says which of them its browser has. The sign-in of whoever `ordered` it stays.
+pub(crate) fn device_lost(
+    draft: &mut Draft,
+    device: &Device,
+    kinds: &[CredentialKind],
+    ordered: Option<Id>,
+) -> Result<(), Rejected> {
+    let users = draft.state.users_of(device);
     let state = &*draft.state;
     let may_have = |credential: &Issued| {
         kinds.contains(&credential.kind)
-            && Some(credential.id) != draft.actor.id
+            && Some(credential.id) != ordered
             && state.by_id::<Login>(credential.id).is_none_or(|login| login.device.is_none())
     };
     let ended =
         Vec::from_iter(users.iter().flat_map(|user| state.credentials_of(*user, draft.now_ms())).filter(may_have));
     ended.iter().try_for_each(|credential| maker::revoke(draft, credential))
+}
+
+impl State {
+    /// Who has enrolled a device, and who is signed in on it.
+    pub(crate) fn users_of(&self, device: &Device) -> Vec<Id> {
+        let signed_in = self.login_on(device.id()).and_then(|login| login.user);
+        let mut users = Vec::from_iter(device.user.into_iter().chain(signed_in));
+        users.dedup();
+        users
+    }
 }
 
 /// After the provider has refused one of a user's logins. It is asked separately about those with a refresh token.

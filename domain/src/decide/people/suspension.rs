@@ -1,14 +1,15 @@
 //! Carries out shut-outs. The leader sees no credential, so it does nothing that an administrator cannot undo.
 
 use super::{bar, claims, twin};
+use crate::Id;
 use crate::command::{Rejected, RejectedCode};
 use crate::credential::CredentialKind;
+use crate::decide::machines::readmission;
 use crate::decide::policy::approval;
 use crate::decide::{Draft, invalid};
 use crate::event::Event;
 use crate::rows::{Bar, Suspension, SuspensionAnswer, SuspensionOutcome, User};
 use crate::shut_out::{Order, SUSPENSIONS_MAX, ShutOut, TEXT_BYTES_MAX};
-use crate::state::Table;
 
 /// Answers that are remembered for one subject.
 const ANSWERS_MAX: usize = 8;
@@ -22,16 +23,17 @@ pub(crate) fn suspend(draft: &mut Draft, shut_out: &ShutOut) -> Result<(), Rejec
     if shut_out.is_settled(draft.state) {
         return Ok(());
     }
-    let stored = draft.state.by_id::<Suspension>(shut_out.subject);
-    if stored.is_none() && draft.state.count(Table::Suspension) >= SUSPENSIONS_MAX {
-        let message = format!("limit reached: at most {SUSPENSIONS_MAX} users and devices can be suspended in a week");
-        return Err(Rejected::new(RejectedCode::Limit, message));
-    }
     let outcome = shut_out.judge(draft.state);
+    let stored = draft.state.by_id::<Suspension>(shut_out.subject).unwrap_or_default();
     if outcome == SuspensionOutcome::Suspended {
+        if !stored.is_counted() && draft.state.count_of::<Suspension>(Id::default()) >= SUSPENSIONS_MAX {
+            let message =
+                format!("limit reached: at most {SUSPENSIONS_MAX} users and devices can be suspended in a week");
+            return Err(Rejected::new(RejectedCode::Limit, message));
+        }
         carry_out(draft, shut_out)?;
     }
-    let mut answers = stored.unwrap_or_default().answers;
+    let mut answers = stored.answers;
     answers.retain(|answer| answer.shut_out.key() != shut_out.key());
     answers.push(SuspensionAnswer { shut_out: shut_out.clone(), outcome: outcome as i32 });
     answers.drain(..answers.len().saturating_sub(ANSWERS_MAX));
@@ -41,6 +43,10 @@ pub(crate) fn suspend(draft: &mut Draft, shut_out: &ShutOut) -> Result<(), Rejec
 
 /// After a restore, which voids every credential: carries out a shut-out whoever ordered it.
 pub(crate) fn restore(draft: &mut Draft, shut_out: &ShutOut) {
+    // A device that the state lacks could otherwise ask to be readmitted.
+    if matches!(shut_out.order(), Order::DisableDevice | Order::RevokeDevice) {
+        readmission::mark_known(draft, shut_out.subject);
+    }
     if !shut_out.is_settled(draft.state) {
         // It fails only for a subject that does not exist.
         let _ = carry_out(draft, shut_out);
@@ -57,8 +63,8 @@ fn carry_out(draft: &mut Draft, shut_out: &ShutOut) -> Result<(), Rejected> {
         (Order::Deactivate, user) => user.into_iter().for_each(|user| deactivate(draft, user)),
         (Order::DisableUser, Some(_)) => bar::disable_user(draft, id, rank)?,
         (Order::DisableUser, None) => keep_out_successor(draft, shut_out),
-        (Order::DisableDevice, _) => bar::disable_device(draft, id, rank, &[Login])?,
-        (Order::RevokeDevice, _) => bar::disable_device(draft, id, rank, &[Login, PortalToken])?,
+        (Order::DisableDevice, _) => bar::disable_device(draft, id, rank, &[Login], Some(shut_out.by.id))?,
+        (Order::RevokeDevice, _) => bar::disable_device(draft, id, rank, &[Login, PortalToken], Some(shut_out.by.id))?,
     }
     Ok(())
 }

@@ -1,5 +1,8 @@
-use crate::command::{CreateToken, DeleteUser, Disable, Disabled, PutDirectory, ReplaceUser, RevokeToken, UserFields};
-use crate::rows::{AdminRole, BrokerRole, Device, EnrolKind, Suspension, SuspensionOutcome, User};
+use crate::command::{
+    CreateToken, DeleteUser, Disable, Disabled, GroupFields, PutDirectory, ReplaceUser, RevokeToken, SetGroupRole,
+    UserFields,
+};
+use crate::rows::{AdminRole, BrokerRole, Device, EnrolKind, Login, Suspension, SuspensionOutcome, User};
 use crate::shut_out::{Added, Held, Order, Orderer, ShutOut};
 use crate::testing::{self, NODE, Replica, user};
 use crate::{Actor, Body, Id, Outcome, Rejected, RejectedCode};
@@ -203,4 +206,44 @@ fn a_directory_can_shut_out_its_own_user_whom_the_broker_does_not_know_yet() {
     assert_eq!([own, foreign].map(|id| row(&replica, id).is_enabled()), [false, true]);
     held.review(&replica.state, &[]);
     assert_eq!(held.all().len(), 0);
+}
+
+/// Signs in a new user who is an admin.
+fn sign_in_admin(replica: &mut Replica, name: &str) -> (Id, Actor) {
+    let user = replica.user(name);
+    let group = GroupFields { display_name: name.into(), members: vec![user], ..GroupFields::default() };
+    let group = replica.done(replica.directory(), Body::CreateGroup(group))[0];
+    replica.done(replica.owner(), Body::SetGroupRole(SetGroupRole { group, role: AdminRole::Admin as i32 }));
+    let id = Id::new(1, 900_000 + user.seq);
+    let expires_ms = replica.now_ms + 60_000;
+    replica.state.put(&Login { id: Some(id), user: Some(user), user_generation: 1, expires_ms, ..Login::default() });
+    (user, Actor::login(id))
+}
+
+#[test]
+fn a_leaver_cannot_overrule_her_own_shut_out() {
+    let mut replica = Replica::new();
+    let (eve, login) = sign_in_admin(&mut replica, "eve");
+    let owner = replica.owner();
+    let shut_out = accept(&mut replica, &owner, Order::DisableUser, eve);
+    let shut_out = ShutOut { by: Orderer { rank: AdminRole::Admin as i32, ..shut_out.by.clone() }, ..shut_out };
+    replica.done(login, enable(eve));
+    suspend(&mut replica, &shut_out);
+    assert!(row(&replica, eve).disabled);
+}
+
+#[test]
+fn an_expired_sign_in_counts_only_while_its_user_is_an_administrator() {
+    for is_disabled in [false, true] {
+        let (mut replica, _, ann) = with_ann();
+        let (eve, login) = sign_in_admin(&mut replica, "eve");
+        let shut_out = accept(&mut replica, &login, Order::DisableUser, ann);
+        replica.done(
+            replica.owner(),
+            Body::Disable(Disable { subject: Some(Disabled::User(eve)), disabled: is_disabled }),
+        );
+        replica.now_ms += 120_000;
+        suspend(&mut replica, &shut_out);
+        assert_eq!(row(&replica, ann).is_enabled(), is_disabled);
+    }
 }
