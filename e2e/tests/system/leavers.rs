@@ -38,7 +38,7 @@ fn leavers_and_lost_devices_are_shut_out_without_a_quorum_and_stay_out() {
         assert!(held.contains("held, not enforced") && held.contains("only at b1 (not reached: b2, b3)"), "{held}");
     }
     assert!(is_cut(&mut bobs));
-    deployment.wait_until_it_says("health", "shuts out user `");
+    deployment.wait_until_it_says("health", "user `ann@test.example` without the cluster's confirmation");
 
     deployment.kill_broker(0);
     deployment.spawn_broker(0);
@@ -78,6 +78,7 @@ fn a_recovery_from_the_last_broker_keeps_its_shut_outs() {
     std::fs::rename(deployment.path("b1"), &before).unwrap();
     let begun = crate::restore::restore(deployment, &["recover", "--from", text(&before)]);
     assert_eq!(begun["disabled_beyond"], 1, "{begun}");
+    deployment.start_broker(0);
     assert_eq!(deployment.json(&["user", "show", "ann@test.example"])["active"], false);
     deployment.wait_for_finding("could not disable user `ann@test.example`");
 }
