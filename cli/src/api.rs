@@ -33,7 +33,7 @@ const QUESTION_TIMEOUT: Duration = Duration::from_secs(150);
 const ENFORCED_WAIT: Duration = Duration::from_secs(120);
 /// How long to retry a change while there is no leader or its outcome is unknown.
 const CHANGE_DEADLINE: Duration = Duration::from_secs(20);
-/// How long to go on once a broker holds a shut-out: enough for an election, and other leavers may be waiting.
+/// How long a command waits for a quorum after its first shut-out is held: enough for an election.
 const HELD_DEADLINE: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(500);
 const READ_HEADER: &str = "selvedge-read";
@@ -48,6 +48,8 @@ const ANSWER_BYTES_MAX: usize = 64 << 20;
 
 /// By `host:port`, the endpoints where TLS is terminated or inspected. Streams outlive their [`Client`], so these do too.
 static BRIDGES: Mutex<BTreeMap<String, Bridge>> = Mutex::const_new(BTreeMap::new());
+
+static FIRST_HELD: std::sync::OnceLock<Instant> = std::sync::OnceLock::new();
 
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]
@@ -368,7 +370,7 @@ impl Client {
                 match self.change_at(endpoint, &method, url, body, wait, &key, &mut throttle).await {
                     // Another broker may have a quorum.
                     Attempt::Answered(Err(error)) if error.has_code("held") => {
-                        deadline = deadline.min(Instant::now() + HELD_DEADLINE);
+                        deadline = deadline.min(*FIRST_HELD.get_or_init(Instant::now) + HELD_DEADLINE);
                         reached = true;
                         held = Some(error);
                     }

@@ -1,7 +1,7 @@
 //! Which failed requests of a directory still need attention.
 //!
 //! **Invariant:** a failure stays open until its user or group has been written successfully after it, or somebody dismisses it.
-//! For a leaver, that write must disable the user, or say that they are active.
+//! A write of something else does not close a deactivation, a deletion or a change of members.
 //! That is judged by time, so brokers may report failures late, twice and in any order.
 
 use crate::rows::{Directory, FailedRequest, Group, LastWrite, Provisioning, ScimAction, User};
@@ -12,6 +12,8 @@ use crate::{Id, State};
 pub const FAILURES_MAX: usize = 1_000;
 /// Longest name or reason of a failure.
 pub const TEXT_BYTES_MAX: usize = 1_024;
+/// Members that a failure lists as added, and as removed.
+pub const MEMBERS_MAX: usize = 32;
 /// The range of a directory's limit for silence, in seconds.
 pub const SILENCE_LIMIT_S: std::ops::RangeInclusive<u32> = 10..=366 * 86_400;
 
@@ -77,7 +79,8 @@ impl Provisioning {
 
 impl FailedRequest {
     fn is_same_request(&self, other: &Self) -> bool {
-        (self.action, self.target) == (other.action, other.target)
+        (self.action, self.target, &self.added, &self.removed)
+            == (other.action, other.target, &other.added, &other.removed)
             && (self.target.is_some() || (&self.name, self.is_temporary()) == (&other.name, other.is_temporary()))
     }
 
@@ -100,16 +103,31 @@ impl FailedRequest {
             None if is_group => state.find(name()).map(of_group),
             None => state.find(name()).map(of_user),
         };
-        // Another attribute may have been written, while the leaver stays active.
-        let is_leaver = matches!(self.action(), ScimAction::DisableUser | ScimAction::DeleteUser);
-        match found {
-            Some((id, _)) if is_leaver && state.by_id::<User>(id).is_some_and(|user| user.active) => {
-                state.by_id::<LastWrite>(id).is_none_or(|last| last.activated_ms < self.at_ms)
-            }
-            Some((id, created_ms)) => pushed_ms(state, id).max(created_ms) < self.at_ms,
-            // Otherwise it has been deleted since.
-            None => self.status == 404 || self.target.is_none_or(|id| id > state.position()),
+        let Some((id, created_ms)) = found else {
+            // If this state has seen its ID, it has been deleted.
+            let is_deleted = self.target.is_some_and(|id| id <= state.position());
+            let wanted_deletion = matches!(self.action(), ScimAction::DeleteUser | ScimAction::DeleteGroup);
+            return !is_deleted || (self.status == 404 && !wanted_deletion);
+        };
+        let last = state.by_id::<LastWrite>(id).unwrap_or_default();
+        let is_deactivated = || state.by_id::<User>(id).is_some_and(|user| !user.active && !user.suspended);
+        match self.action() {
+            ScimAction::DisableUser => last.activated_ms < self.at_ms && !is_deactivated(),
+            ScimAction::DeleteUser => last.activated_ms < self.at_ms,
+            ScimAction::DeleteGroup => true,
+            _ => last.pushed_ms.max(created_ms) < self.at_ms || self.unchanged_members(state).next().is_some(),
         }
+    }
+
+    /// The users whose membership is still not what the request asked for, each with whether they are a member.
+    pub fn unchanged_members<'a>(&'a self, state: &'a State) -> impl Iterator<Item = (User, bool)> + 'a {
+        let group = self.target.and_then(|id| state.group_head(id));
+        let removed = self.removed.iter().map(|id| (*id, true));
+        removed.chain(self.added.iter().map(|id| (*id, false))).filter_map(move |(id, is_member)| {
+            let (user, group) = (state.by_id::<User>(id)?, group.as_ref()?);
+            (user.directory == group.directory && user.groups.contains(&group.number) == is_member)
+                .then_some((user, is_member))
+        })
     }
 }
 
@@ -133,7 +151,15 @@ mod tests {
     ) -> FailedRequest {
         let at_ms = replica.state.time_after(replica.now_ms);
         replica.now_ms = at_ms + 1_000;
-        FailedRequest { at_ms, status, reason: "why".into(), action: action as i32, target, name: name.into() }
+        FailedRequest {
+            at_ms,
+            status,
+            reason: "why".into(),
+            action: action as i32,
+            target,
+            name: name.into(),
+            ..Default::default()
+        }
     }
 
     /// Reports failures, and returns the names in those that are open.
@@ -178,7 +204,7 @@ mod tests {
     #[test]
     fn only_an_administrator_dismisses_and_only_what_they_have_seen() {
         let mut replica = Replica::new();
-        let seen = failure(&mut replica, 404, ScimAction::DeleteUser, Some(Id::new(1, 1)), "seen");
+        let seen = failure(&mut replica, 404, ScimAction::DeleteUser, Some(Id::new(9, 9)), "seen");
         let later = failure(&mut replica, 400, ScimAction::CreateUser, None, "later");
         report(&mut replica, &[seen.clone(), later]);
         let dismiss = change(&replica, DirectoryChange::Dismiss(seen.at_ms));

@@ -19,7 +19,7 @@ use super::act::{Act, Acts, change, is_id};
 use super::attention::DAY_MS;
 use super::audit::admin_changes;
 use super::directory_sync::LastRun;
-use super::frame::{Frame, When, count, link, plain, show};
+use super::frame::{Frame, When, count, link, plain, sentence, show};
 use super::guides::Topic;
 use super::visitor::{RefusalPage as _, Visitor};
 
@@ -127,6 +127,7 @@ impl Directory {
 struct Failure {
     request: String,
     reason: String,
+    consequence: Option<String>,
     when: When,
 }
 
@@ -184,6 +185,7 @@ async fn directory(visitor: &Visitor, row: &DirectoryView, now_ms: u64) -> Resul
     let status = row.provisioning.clone().unwrap_or_default();
     let failures = status.failures.iter().rev().map(|failure| Failure {
         request: plain(&failure.request),
+        consequence: failure.consequence.as_deref().map(sentence),
         reason: format!("{}: {}", failure.status, plain(&failure.reason)),
         when: When::new(failure.at_ms, now_ms),
     });

@@ -68,8 +68,8 @@ pub struct Caller {
     pub scope: Option<Scope>,
     /// Source address.
     pub source: SocketAddr,
-    /// The broker has no lease, so the credential may have been revoked. Changes and reads are refused, unless the handler asks for
-    /// a shut-out or a stale read.
+    /// The broker has no lease, so the credential may have been revoked. Changes are refused, except that the handler can ask
+    /// for a shut-out.
     pub is_cut_off: bool,
     /// The caller's slot for an open request. Held until all work on the request has ended, even if the caller
     /// disconnects.
@@ -83,7 +83,7 @@ impl Caller {
     }
 
     /// Refuses a caller whose credential may have been revoked without this broker knowing.
-    pub fn need_quorum(&self) -> Result<(), Problem> {
+    pub(crate) fn need_quorum(&self) -> Result<(), Problem> {
         if self.is_cut_off { Err(refused("stale", Problem::cut_off())) } else { Ok(()) }
     }
 

@@ -21,15 +21,11 @@ pub(super) struct Error {
     pub retry_after_s: Option<u64>,
     /// The outcome in audit records.
     pub code: &'static str,
-    /// The name of the user or group that could not be created.
-    pub name: String,
-    /// The request would have disabled a user.
-    pub disables: bool,
 }
 
 impl Error {
     fn new(status: StatusCode, code: &'static str, detail: String) -> Self {
-        Self { status, scim_type: None, detail, retry_after_s: None, code, name: String::new(), disables: false }
+        Self { status, scim_type: None, detail, retry_after_s: None, code }
     }
 
     pub fn bad(scim_type: &'static str, detail: impl Into<String>) -> Self {
@@ -75,6 +71,10 @@ impl From<Problem> for Error {
         };
         let detail = match problem.outcome {
             Some(_) => format!("{}: {}", problem.title, problem.detail),
+            // The advice for administrators means nothing to a directory.
+            None if problem == Problem::cut_off() => {
+                "this broker has lost contact with the cluster: try again".to_owned()
+            }
             None => problem.detail,
         };
         let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);

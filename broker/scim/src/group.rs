@@ -20,19 +20,13 @@ use selvedge_domain::{Id, State as Applied};
 use super::attributes::Resource;
 use super::error::Error;
 use super::patch::{self, GroupChange};
-use super::resource::{GroupBody, group_fields, group_tag, member, members};
+use super::resource::{group_fields, group_tag, member, members};
 use super::stream::{self, Row, Writer};
 use super::{ATTEMPTS_MAX, Answer, Asked, Freshness, Shaped, body, marked};
 use crate::ScimContext;
 
 pub(super) async fn create(State(context): State<Arc<ScimContext>>, asked: Asked, whole: Shaped<Whole>) -> Answer {
     let group = blocking(move || group_fields(body(&whole.0)?)).await?;
-    let name = group.display_name.clone();
-    insert(&context, &asked, group).await.map_err(|error| Error { name, ..error })
-}
-
-async fn insert(context: &ScimContext, asked: &Asked, group: GroupBody) -> Answer {
-    asked.caller.need_quorum()?;
     let mut state = context.cluster.state();
     if any_is_newer(&state, &group.members) {
         state = context.newest().await?;
@@ -50,9 +44,9 @@ async fn insert(context: &ScimContext, asked: &Asked, group: GroupBody) -> Answe
         context.change(&asked.caller, &asked.wanted, "group.create", &name, Body::CreateGroup(fields)).await?;
     let id = changed.done.ids.first().copied().unwrap_or_default();
     context.ignored.members(&asked.caller.name, id, unknown);
-    let state = changed.state(context)?;
+    let state = changed.state(&context)?;
     let group = state.by_id::<Group>(id).ok_or_else(|| Error::not_found("group", &id.to_string()))?;
-    Ok(marked(answer(asked, state, StatusCode::CREATED, group).await?, &changed))
+    Ok(marked(answer(&asked, state, StatusCode::CREATED, group).await?, &changed))
 }
 
 pub(super) async fn read(Seen(state): Seen, Path(id): Path<String>, asked: Asked) -> Answer {

@@ -42,6 +42,8 @@ use resource::Projection;
 
 /// Path of the SCIM API.
 pub const BASE: &str = "/scim/v2";
+/// Largest request body, in bytes: fits 100,000 members.
+pub const BODY_BYTES_MAX: usize = 4 << 20;
 /// Most resources in one list.
 pub(crate) const COUNT_MAX: usize = 200;
 /// How often a PATCH is retried when it conflicts with other changes.
@@ -97,7 +99,6 @@ pub fn routes() -> Vec<Route> {
     };
     let fixed = |path, handlers| route(path, None, handlers);
     let rows = |path, handlers| route(path, Some(Mode::Linearizable), handlers);
-    // Without a quorum, these shut a user out, or at least learn the name of what they fail to create.
     let cut_off = |route| Route { need: Need::DirectoryWhenCutOff, ..route };
     vec![
         fixed("ServiceProviderConfig", get(service_provider_config)),
@@ -105,10 +106,10 @@ pub fn routes() -> Vec<Route> {
         fixed("ResourceTypes/{id}", get(resource_type)),
         fixed("Schemas", get(schemas)),
         fixed("Schemas/{id}", get(schema)),
-        cut_off(rows("Users", get(list::users).post(user::create))),
+        rows("Users", get(list::users).post(user::create)),
         rows("Users/.search", post(list::search_users)),
         cut_off(fixed("Users/{id}", get(user::read).put(user::replace).patch(user::patch).delete(user::delete))),
-        cut_off(rows("Groups", get(list::groups).post(group::create))),
+        rows("Groups", get(list::groups).post(group::create)),
         rows("Groups/.search", post(list::search_groups)),
         rows("Groups/{id}", get(group::read).put(group::replace).patch(group::patch).delete(group::delete)),
         rows(".search", post(list::search_all)),

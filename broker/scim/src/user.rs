@@ -22,14 +22,7 @@ use super::{ATTEMPTS_MAX, Answer, Asked, Freshness, Shaped, body, marked, patch}
 use crate::ScimContext;
 
 pub(super) async fn create(State(context): State<Arc<ScimContext>>, asked: Asked, whole: Shaped<Whole>) -> Answer {
-    let body = body(&whole.0)?;
-    let name = body["userName"].as_str().unwrap_or_default().to_owned();
-    insert(&context, &asked, body).await.map_err(|error| Error { name, ..error })
-}
-
-async fn insert(context: &ScimContext, asked: &Asked, body: Value) -> Answer {
-    let mut fields = user_fields(body, Some(true))?;
-    asked.caller.need_quorum()?;
+    let mut fields = user_fields(body(&whole.0)?, Some(true))?;
     let state = context.cluster.state();
     fields.user_name = spelling::awaited(&state, "User", &fields.user_name);
     let name = fields.user_name.clone();
@@ -39,9 +32,9 @@ async fn insert(context: &ScimContext, asked: &Asked, body: Value) -> Answer {
     }
     let changed = context.change(&asked.caller, &asked.wanted, "user.create", &name, Body::CreateUser(fields)).await?;
     let id = changed.done.ids.first().copied().unwrap_or_default();
-    let state = changed.state(context)?;
+    let state = changed.state(&context)?;
     let user = state.by_id::<User>(id).ok_or_else(|| Error::not_found("user", &id.to_string()))?;
-    Ok(marked(answer(asked, &state, StatusCode::CREATED, &user), &changed))
+    Ok(marked(answer(&asked, &state, StatusCode::CREATED, &user), &changed))
 }
 
 /// Also answers without a quorum, because Okta reads a user before it deactivates them.
@@ -112,7 +105,7 @@ async fn change(
     let disables = patch::disables(body);
     let subject = if disables { leaver(id) } else { None };
     let written = write(context, asked, id, route, disables, change);
-    context.shutting_out(&asked.caller, subject, written).await.map_err(|error| Error { disables, ..error })
+    context.shutting_out(&asked.caller, subject, written).await
 }
 
 /// Reads a user, changes it and writes it against the version that was read. Retries if another change came first.

@@ -71,6 +71,12 @@ pub struct FailedRequest {
     /// Its name; empty if that is unknown.
     #[prost(string, tag = "6")]
     pub name: String,
+    /// The first of the users who were to join a group.
+    #[prost(message, repeated, tag = "7")]
+    pub added: Vec<Id>,
+    /// The first of those who were to leave it.
+    #[prost(message, repeated, tag = "8")]
+    pub removed: Vec<Id>,
 }
 
 /// What a SCIM request asks for.

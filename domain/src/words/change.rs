@@ -124,7 +124,7 @@ fn phrase(action: &str, target: &str) -> Option<&'static str> {
         "group.role" => "change the role of {}",
         "directory.disconnect" => "disconnect directory {}",
         "directory.dismiss" => "dismiss the failed requests of directory {}",
-        "directory.silence_limit" => "set the limit for silence of directory {}",
+        "directory.silence_limit" => "change the limit for silence of directory {}",
         "key.create" => "create a join token for {}",
         "leave" => "leave the cluster",
         "login" => match target {

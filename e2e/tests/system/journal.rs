@@ -149,7 +149,7 @@ fn a_broker_that_cannot_be_dialled_admits_not_to_know_its_changes_and_they_are_r
         let key = Some(json!({ "name": "partner" }));
         let created = scope.spawn(|| request(web, "POST", "/scim/v2/Users", &token, user("unseen@test.example")));
         assert_eq!(request(web, "POST", "/api/v1/directories", &owner, key).0, 504);
-        assert_eq!(created.join().expect("an answer").0, 504);
+        assert_eq!(created.join().expect("an answer").0, 429);
     });
 
     sh(&format!("{nft} delete table ip t"));

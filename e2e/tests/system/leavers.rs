@@ -52,8 +52,12 @@ fn leavers_and_lost_devices_are_shut_out_without_a_quorum_and_stay_out() {
             |path, list: &str| deployment.get(path)[list].as_array().unwrap().iter().any(|row| row["disabled"] == true);
         is_disabled("devices", "devices") && is_disabled("users", "users")
     });
-    deployment.wait_for_finding("could not disable user `ann@test.example`");
-    assert!(deployment.says("directory show people").contains("create group `contractors`: 429"));
+    deployment.wait_for_finding("directory `people` has 2 changes that failed");
+    let shown = deployment.says("directory show people");
+    assert!(
+        shown.contains("create group `contractors`: 429") && shown.contains("(now: the user is suspended)"),
+        "{shown}"
+    );
     let target = format!("user/{}", shop.ann);
     let done = deployment.record("admin.change", |record| record["target"] == *target && record["outcome"] == "done");
     deployment.record("enforce.receipt", |record| record["position"] == done["position"]);
@@ -79,7 +83,7 @@ fn a_recovery_from_the_last_broker_keeps_its_shut_outs() {
     let begun = crate::restore::restore(deployment, &["recover", "--from", text(&before)]);
     assert_eq!(begun["disabled_beyond"], 1, "{begun}");
     deployment.start_broker(0);
-    assert_eq!(deployment.json(&["user", "show", "ann@test.example"])["active"], false);
+    assert_eq!(deployment.json(&["user", "show", "ann@test.example", "--json"])["active"], false);
     deployment.wait_for_finding("could not disable user `ann@test.example`");
 }
 

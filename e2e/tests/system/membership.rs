@@ -187,7 +187,7 @@ fn a_broker_that_cannot_reach_its_cluster_responds_on_every_port_but_admits_nobo
     for path in ["/api/v1/cluster", "/scim/v2/Users", "/enrol/v1", "/enrol/v1/renew", "/nothing"] {
         for method in ["GET", "POST"] {
             let (status, body) = deployment.http(1, method, path, "svt_anything", None);
-            assert_eq!(status, 503, "{method} {path}: {body}");
+            assert_eq!(status, if path.starts_with("/scim/") { 429 } else { 503 }, "{method} {path}: {body}");
         }
     }
     for address in [deployment.brokers[1].edge, deployment.brokers[1].peer] {

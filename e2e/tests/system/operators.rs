@@ -308,6 +308,7 @@ fn certificates(
 #[test]
 fn a_running_broker_exports_every_metric_used_by_an_alert() {
     let deployment = Deployment::start(binary(), 2);
+    deployment.directory("people");
     let mut wanted = metrics_of_alerts();
     wanted.retain(|name| !name.starts_with("selvedge_portal_"));
     assert!(wanted.len() > 15, "{wanted:?}");

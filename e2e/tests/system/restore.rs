@@ -201,7 +201,7 @@ fn no_port_admits_anybody_while_a_cluster_is_being_restored() {
         for (path, token) in [("/scim/v2/Users", &*directory), ("/api/v1/tokens", owner)] {
             let (status, body) = deployment.http(0, "GET", path, token, None);
             if answers("/readyz", "HTTP/1.1 503") {
-                assert_eq!(status, 503, "{path}: {body}");
+                assert_eq!(status, if path.starts_with("/scim/") { 429 } else { 503 }, "{path}: {body}");
                 refusals += 1;
             }
         }

@@ -155,7 +155,10 @@ fn exported_metrics_and_labels_match_the_reference() {
         for (label, value) in labels.iter().filter(|(label, _)| !["le", "quantile"].contains(&label.as_str())) {
             let set = sets.get(label.as_str()).unwrap_or_else(|| panic!("`{family}` has an unknown label `{label}`"));
             let is_node = set.contains("*node*") && value.parse::<u64>().is_ok();
-            assert!(is_node || set.contains(value.as_str()), "`{family}`: `{label}` is `{value}`");
+            assert!(
+                is_node || set.contains("*name*") || set.contains(value.as_str()),
+                "`{family}`: `{label}` is `{value}`"
+            );
         }
     }
 }
@@ -422,9 +425,7 @@ fn reference() -> BTreeMap<&'static str, (&'static str, BTreeMap<&'static str, B
             if values.contains("*code*") {
                 set.extend(quoted(intro));
             }
-            if values.contains("*node*") {
-                set.insert("*node*");
-            }
+            set.extend(["*node*", "*name*"].into_iter().filter(|placeholder| values.contains(placeholder)));
             Some((name.trim().trim_matches('`'), set))
         });
         (cells[1].trim_matches('`'), (cells[2], labels.collect()))

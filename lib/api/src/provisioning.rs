@@ -33,6 +33,8 @@ pub struct FailedRequestView {
     pub status: u32,
     /// The reason that it got.
     pub reason: String,
+    /// For a leaver or a change of members: what that means for access now, such as ``not removed: `ann` ``.
+    pub consequence: Option<String>,
 }
 
 /// Which failed requests to dismiss.

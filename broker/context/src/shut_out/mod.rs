@@ -121,6 +121,20 @@ impl BrokerContext {
     }
 }
 
+impl Caller {
+    /// Without a lease, says why this broker cannot find whom to shut out. Another one may know them.
+    pub fn need_subject<T>(&self, found: &Result<T, Problem>) -> Result<(), Problem> {
+        match found {
+            Err(why) if self.is_cut_off => {
+                let detail =
+                    format!("nobody was shut out: this broker has no quorum, and by its last state, {}", why.detail);
+                Err(Problem { detail, ..Problem::cut_off() })
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
 /// An error that may only mean that no quorum was reached.
 pub trait Unconfirmed: From<Problem> {
     /// Returns true if the same request may succeed later.

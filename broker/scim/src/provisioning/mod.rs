@@ -3,6 +3,7 @@
 //! **Invariant:** every write of a known directory that fails is recorded with the reason that its caller got, whichever check
 //! refused it. So this looks at responses, and handlers need not remember to report.
 
+mod attempt;
 mod report;
 mod status;
 
@@ -10,21 +11,22 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::extract::Request;
-use axum::http::{Method, StatusCode};
+use axum::http::StatusCode;
 use axum::response::Response;
-use selvedge_api::record::{AdminChange, Record};
+use selvedge_api::record::AdminChange;
 use selvedge_broker_context::Problem;
 use selvedge_broker_context::auth::bearer;
 use selvedge_broker_context::route::Source;
 use selvedge_broker_context::shut_out::HELD_CODE;
 use selvedge_cluster::ProposeError;
 use selvedge_domain::provisioning::TEXT_BYTES_MAX;
-use selvedge_domain::rows::{Directory, FailedRequest, ScimAction, User};
+use selvedge_domain::rows::{Directory, FailedRequest, ScimAction};
 use selvedge_domain::state::IndexKey;
-use selvedge_domain::{Credential, Id, State, printable};
+use selvedge_domain::{Credential, printable};
 
+use crate::ScimContext;
 use crate::error::Error;
-use crate::{BASE, ScimContext};
+use attempt::Attempt;
 pub(crate) use report::Unreported;
 pub use report::{inherit, report};
 pub use status::{findings, status};
@@ -33,116 +35,97 @@ const RATE_LIMITED: &str = "too_many";
 
 /// A SCIM request whose response is yet to come. If it is dropped, the directory has stopped waiting.
 pub struct Observed {
+    sender: Sender,
+    begun_ms: u64,
+    attempt: Option<Attempt>,
+}
+
+/// Who has sent a request, and to which broker.
+#[derive(Clone)]
+struct Sender {
     context: Arc<ScimContext>,
-    /// None once it has been answered.
-    begun_ms: Option<u64>,
     token_sha256: [u8; 32],
     source: Option<SocketAddr>,
-    /// None unless it writes a user or group.
-    action: Option<ScimAction>,
-    /// The part of the path that should be an ID.
-    target: String,
 }
 
 impl Observed {
     /// None if the request has no bearer token.
-    pub fn request(context: &Arc<ScimContext>, request: &Request) -> Option<Self> {
+    pub fn request(context: &Arc<ScimContext>, request: &mut Request) -> Option<Self> {
         let token_sha256 = Credential::new(bearer(request.headers())?).sha256();
-        let path = request.uri().path().strip_prefix(BASE)?.trim_start_matches('/');
-        let (kind, target) = path.split_once('/').unwrap_or((path, ""));
-        let action = match (kind, request.method()) {
-            _ if target == ".search" => None,
-            ("Users", &Method::POST) => Some(ScimAction::CreateUser),
-            ("Users", &Method::PUT | &Method::PATCH) => Some(ScimAction::ChangeUser),
-            ("Users", &Method::DELETE) => Some(ScimAction::DeleteUser),
-            ("Groups", &Method::POST) => Some(ScimAction::CreateGroup),
-            ("Groups", &Method::PUT | &Method::PATCH) => Some(ScimAction::ChangeGroup),
-            ("Groups", &Method::DELETE) => Some(ScimAction::DeleteGroup),
-            _ => None,
-        };
         let source = request.extensions().get::<Source>().map(|source| source.0);
-        let begun_ms = Some(context.cluster.state().time_after(context.cluster.now_ms()));
-        Some(Self { context: context.clone(), begun_ms, token_sha256, source, action, target: target.to_owned() })
+        let sender = Sender { context: context.clone(), token_sha256, source };
+        Some(Self { begun_ms: sender.now_ms(), sender, attempt: Attempt::of(request) })
     }
 
     /// Notes a success, or records a failure.
     pub fn answered(mut self, response: &Response) -> impl Future<Output = ()> + use<> {
-        self.begun_ms = None;
-        let context = self.context.clone();
-        let state = context.cluster.state();
-        let at_ms = state.time_after(context.cluster.now_ms());
-        let status = response.status();
-        let mut record = None;
-        if status.is_client_error() || status.is_server_error() {
-            let plain =
-                || Error { status, ..Error::value(status.canonical_reason().unwrap_or_default().to_lowercase()) };
-            record = self.failed(&state, at_ms, response.extensions().get().cloned().unwrap_or_else(plain));
-        } else if context.cluster.lease().open()
-            && let Some(directory) = state.find::<Directory>(IndexKey::secret(&self.token_sha256))
-        {
-            context.unreported.succeeded(directory.id(), at_ms);
-        }
+        let (sender, attempt, status) = (self.sender.clone(), self.attempt.take(), response.status());
+        let plain = || Error { status, ..Error::value(status.canonical_reason().unwrap_or_default().to_lowercase()) };
+        let error = (status.as_u16() >= 400).then(|| response.extensions().get().cloned().unwrap_or_else(plain));
         async move {
-            if let Some(record) = record {
-                context.audit.note_change(record).await;
+            let at_ms = sender.now_ms();
+            match error {
+                // In a task of its own, because the directory may stop waiting. It fails only while the broker stops.
+                Some(error) => drop(selvedge_proto::spawn(sender.failed(at_ms, attempt, error)).await),
+                None => sender.succeeded(at_ms),
             }
         }
-    }
-
-    /// Notes a failure, and returns its audit record unless it has one.
-    fn failed(&self, state: &State, at_ms: u64, error: Error) -> Option<AdminChange> {
-        let unreported = &self.context.unreported;
-        let failure = FailedRequest {
-            at_ms,
-            status: error.status.as_u16().into(),
-            reason: text(&error.detail),
-            ..Default::default()
-        };
-        let directory = match state.find::<Directory>(IndexKey::secret(&self.token_sha256)) {
-            Some(directory) => directory,
-            // A former token may have been stolen, so it counts only within the rate limit for wrong credentials.
-            None if error.code == RATE_LIMITED => return None,
-            None => {
-                let directory = state.rows::<Directory>().find(|directory| directory.had_token(&self.token_sha256))?;
-                unreported.failed(directory.id(), failure.clone());
-                directory
-            }
-        };
-        let action = if error.disables { ScimAction::DisableUser } else { self.action? };
-        let target = self.target.parse().ok();
-        let name = match target {
-            Some(id) => name_of(state, directory.id(), id).unwrap_or_default(),
-            None if self.target.is_empty() => error.name,
-            None => self.target.clone(),
-        };
-        let failure = FailedRequest { action: action as i32, target, name: text(&name), ..failure };
-        let is_new = unreported.failed(directory.id(), failure.clone());
-        let has_record = error.status == StatusCode::UNAUTHORIZED || error.code == HELD_CODE;
-        // Nothing limits how often a request is rate limited.
-        if has_record || (error.code == RATE_LIMITED && !is_new) {
-            return None;
-        }
-        let source = self.source.map(|source| source.to_string()).unwrap_or_default();
-        Some(AdminChange { source, ..record(&directory, failure, error.code) })
     }
 }
 
 impl Drop for Observed {
     fn drop(&mut self) {
-        // Dated at its beginning, so that the write itself settles the failure if it has been applied.
-        let (Some(begun_ms), Some(_)) = (self.begun_ms, self.action) else { return };
-        let detail = "the directory closed the connection before the change was confirmed".to_owned();
-        let error = Error { detail, ..Problem::from(ProposeError::Unknown).into() };
-        if let Some(record) = self.failed(&self.context.cluster.state(), begun_ms, error) {
-            self.context.audit.note(&Record::AdminChange(record));
+        if let (Some(attempt), Ok(runtime)) = (self.attempt.take(), tokio::runtime::Handle::try_current()) {
+            let detail = "the directory closed the connection before the change was confirmed".to_owned();
+            let error = Error { detail, ..Problem::from(ProposeError::Unknown).into() };
+            // Dated at its beginning, so that the write itself settles the failure if it has been applied.
+            runtime.spawn(self.sender.clone().failed(self.begun_ms, Some(attempt), error));
         }
     }
 }
 
-fn name_of(state: &State, directory: Id, id: Id) -> Option<String> {
-    let user = state.by_id::<User>(id).map(|user| (user.directory, user.user_name));
-    let (owner, name) = user.or_else(|| state.group_head(id).map(|group| (group.directory, group.display_name)))?;
-    (owner == Some(directory)).then_some(name)
+impl Sender {
+    fn now_ms(&self) -> u64 {
+        self.context.cluster.state().time_after(self.context.cluster.now_ms())
+    }
+
+    fn directory(&self) -> Option<Directory> {
+        self.context.cluster.state().find(IndexKey::secret(&self.token_sha256))
+    }
+
+    /// Without a lease, the token may have been replaced.
+    fn succeeded(&self, at_ms: u64) {
+        if self.context.cluster.lease().open()
+            && let Some(directory) = self.directory()
+        {
+            self.context.unreported.succeeded(directory.id(), at_ms);
+        }
+    }
+
+    async fn failed(self, at_ms: u64, attempt: Option<Attempt>, error: Error) {
+        let (state, unreported) = (self.context.cluster.state(), &self.context.unreported);
+        let status = error.status.as_u16().into();
+        let failure = FailedRequest { at_ms, status, reason: text(&error.detail), ..FailedRequest::default() };
+        let former = || {
+            // It may have been stolen, so it counts only within the rate limit for wrong credentials.
+            let is_former =
+                |directory: &Directory| error.code != RATE_LIMITED && directory.had_token(&self.token_sha256);
+            let directory = state.rows().find(is_former)?;
+            unreported.failed(directory.id(), failure.clone());
+            Some(directory)
+        };
+        let (Some(directory), Some(attempt)) = (self.directory().or_else(former), attempt) else { return };
+        let Some(failure) = attempt.describe(state, directory.id(), failure).await else { return };
+        let failure = FailedRequest { name: text(&failure.name), ..failure };
+        let is_new = unreported.failed(directory.id(), failure.clone());
+        let has_record = error.status == StatusCode::UNAUTHORIZED
+            || (error.code == HELD_CODE && failure.action() == ScimAction::DisableUser);
+        // Nothing limits how often a request is rate limited.
+        if !has_record && (is_new || error.code != RATE_LIMITED) {
+            let source = self.source.map(|source| source.to_string()).unwrap_or_default();
+            self.context.audit.note_change(AdminChange { source, ..record(&directory, failure, error.code) }).await;
+        }
+    }
 }
 
 /// A directory's text ends up in terminals and alerts.

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use selvedge_api::health::{Finding, FindingKind, Subject};
 use selvedge_api::provisioning::{FailedRequestView, ProvisioningStatus};
+use selvedge_broker_context::names::some_of;
 use selvedge_domain::State;
 use selvedge_domain::provisioning::FAILURES_MAX;
-use selvedge_domain::rows::{Directory, FailedRequest, ScimAction};
+use selvedge_domain::rows::{Directory, FailedRequest, ScimAction, User};
 use selvedge_domain::words::span;
 
 use crate::ScimContext;
@@ -25,15 +26,15 @@ pub fn status(context: &ScimContext, state: &State, directory: &Directory) -> Op
     let last_write_ms = row.last_write_ms(state);
     Some(ProvisioningStatus {
         last_write_ms: (last_write_ms != 0).then_some(last_write_ms),
-        last_failure: row.last_failure.as_ref().map(view),
-        failures: row.failures.iter().map(view).collect(),
+        last_failure: row.last_failure.as_ref().map(|failure| view(state, failure)),
+        failures: row.failures.iter().map(|failure| view(state, failure)).collect(),
         overflowed: row.overflowed_ms != 0,
         silence_limit_s: (directory.silence_limit_s != 0).then_some(directory.silence_limit_s),
         silent: row.overdue_ms(state, directory, context.cluster.now_ms()) > 0,
     })
 }
 
-fn view(failure: &FailedRequest) -> FailedRequestView {
+fn view(state: &State, failure: &FailedRequest) -> FailedRequestView {
     let (verb, kind) = match failure.action() {
         ScimAction::Authenticate => ("use", "former token"),
         ScimAction::CreateUser => ("create", "user"),
@@ -50,7 +51,35 @@ fn view(failure: &FailedRequest) -> FailedRequestView {
         ("", Some(id)) => format!("{verb} {kind} {id}"),
         (name, _) => format!("{verb} {kind} `{name}`"),
     };
-    FailedRequestView { at_ms: failure.at_ms, request, target, status: failure.status, reason: failure.reason.clone() }
+    FailedRequestView {
+        at_ms: failure.at_ms,
+        request,
+        target,
+        status: failure.status,
+        reason: failure.reason.clone(),
+        consequence: consequence(state, failure),
+    }
+}
+
+fn consequence(state: &State, failure: &FailedRequest) -> Option<String> {
+    if matches!(failure.action(), ScimAction::DisableUser | ScimAction::DeleteUser) {
+        let user = state.by_id::<User>(failure.target?)?;
+        let now = if user.is_enabled() {
+            "still has access"
+        } else if user.suspended {
+            "is suspended"
+        } else {
+            "is disabled"
+        };
+        return Some(format!("the user {now}"));
+    }
+    let (members, others): (Vec<_>, Vec<_>) = failure.unchanged_members(state).partition(|(_, is_member)| *is_member);
+    let list = |(label, users): (&str, Vec<(User, bool)>)| {
+        let names = Vec::from_iter(users.into_iter().map(|(user, _)| user.user_name));
+        (!names.is_empty()).then(|| format!("{label}: {}", some_of(&names, "users")))
+    };
+    let lists = Vec::from_iter([("not removed", members), ("not added", others)].into_iter().filter_map(list));
+    (!lists.is_empty()).then(|| lists.join("; "))
 }
 
 /// The findings about all directories.
@@ -71,21 +100,27 @@ fn of_directory(context: &ScimContext, state: &State, directory: &Directory) -> 
     if !rejected.is_empty() {
         let problem = "uses a SCIM token that was replaced or revoked, so users who leave keep their access".to_owned();
         let next = format!(
-            "enter its current token in your identity provider; `selvedge directory create {name}` makes a new one"
+            "enter a current token in your identity provider (`selvedge directory create {name}` makes one), or turn off provisioning there"
         );
         findings.push(finding(FindingKind::DirectoryTokenRejected, problem, next));
     }
     if !writes.is_empty() || row.overflowed_ms != 0 {
-        let is_leaver =
-            |failure: &&&FailedRequest| matches!(failure.action(), ScimAction::DisableUser | ScimAction::DeleteUser);
-        let worst = writes.iter().rfind(is_leaver).or(writes.last()).map(|failure| view(failure));
+        let has_access = |failure: &FailedRequest| {
+            failure.target.and_then(|id| state.by_id::<User>(id)).is_some_and(|user| user.is_enabled())
+        };
+        let urgency = |failure: &&&FailedRequest| match failure.action() {
+            ScimAction::DisableUser | ScimAction::DeleteUser if has_access(failure) => 2,
+            _ => u8::from(!failure.removed.is_empty()),
+        };
+        let worst = writes.iter().rev().max_by_key(urgency).map(|failure| view(state, failure));
         let count = match writes.len() {
             _ if row.overflowed_ms != 0 => format!("had more than {FAILURES_MAX} changes that failed"),
             1 => "has a change that failed".to_owned(),
             count => format!("has {count} changes that failed"),
         };
-        let example =
-            worst.map(|worst| format!(": could not {} ({})", worst.request, worst.reason)).unwrap_or_default();
+        let example = worst
+            .map(|worst| format!(": could not {} ({})", worst.request, worst.consequence.unwrap_or(worst.reason)))
+            .unwrap_or_default();
         let next = format!(
             "see `selvedge directory show {name}`; repeat them in your identity provider, or run `selvedge directory dismiss {name}`"
         );

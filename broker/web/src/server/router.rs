@@ -27,8 +27,8 @@ use crate::{Context, Route, api, ask, download, overload};
 
 /// Largest enrolment request body, in bytes.
 pub const ENROL_BODY_BYTES_MAX: usize = 64 * 1024;
-/// Largest SCIM request body, in bytes: fits 100,000 members.
-pub const SCIM_BODY_BYTES_MAX: usize = 4 << 20;
+/// Largest SCIM request body, in bytes.
+pub const SCIM_BODY_BYTES_MAX: usize = scim::BODY_BYTES_MAX;
 /// Largest body of an administrator's request, in bytes.
 pub const ADMIN_BODY_BYTES_MAX: usize = 8 << 20;
 /// Time limit for a whole request; longer than `Prefer: enforced` may wait.
@@ -154,14 +154,10 @@ async fn nothing_here(request: Request) -> Response {
     if request.uri().path().starts_with("/scim/") { scim::problem(problem) } else { problem.into_response() }
 }
 
-async fn wrong_method() -> Problem {
-    let (code, title) = ("method", "method not allowed");
-    Problem::new(
-        StatusCode::METHOD_NOT_ALLOWED,
-        code,
-        title,
-        "this path does not support the request method; see the `Allow` header",
-    )
+async fn wrong_method(request: Request) -> Response {
+    let detail = "this path does not support the request method; see the `Allow` header";
+    let (_, shape) = surface(request.uri().path());
+    shape(Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method", "method not allowed", detail))
 }
 
 /// Admits callers whose credential meets the route's requirements, and selects the state to read.
@@ -190,14 +186,12 @@ async fn admit(State(guard): State<Guard>, mut request: Request, next: Next) -> 
             {
                 return (guard.shape)(problem);
             }
-            let is_cut_off = caller.as_ref().is_some_and(|caller| caller.is_cut_off);
             if let Some(caller) = caller {
                 request.extensions_mut().insert(caller);
             }
             request.extensions_mut().insert(guard.limit);
             request.extensions_mut().insert(BodyDigest::default());
             let read = match guard.read.filter(|_| method == Method::GET || method == Method::HEAD) {
-                Some(_) if is_cut_off => return (guard.shape)(Problem::cut_off()),
                 Some(_) if is_stale => match Reading::stale(&guard.context).await {
                     Ok(read) => Some(read),
                     Err(problem) => return (guard.shape)(problem),
@@ -225,7 +219,7 @@ async fn admit(State(guard): State<Guard>, mut request: Request, next: Next) -> 
 }
 
 /// Applies to every request: checks readiness and limits, sets headers, records metrics.
-async fn every_request(State(context): State<Arc<Context>>, request: Request, next: Next) -> Response {
+async fn every_request(State(context): State<Arc<Context>>, mut request: Request, next: Next) -> Response {
     let begun = Instant::now();
     let (surface, shape) = surface(request.uri().path());
     let accepts_pages =
@@ -233,7 +227,7 @@ async fn every_request(State(context): State<Arc<Context>>, request: Request, ne
     let is_for_programs = ["api", "scim", "enrol"].contains(&surface) || request.uri().path().starts_with("/login/v1/");
     let (method, uri) = (request.method().clone(), request.uri().clone());
     let viewer = no_quorum::Viewer::of(&request);
-    let observed = if surface == "scim" { Observed::request(&context.scim, &request) } else { None };
+    let observed = if surface == "scim" { Observed::request(&context.scim, &mut request) } else { None };
     let mut response = if let Err(problem) = old_builds::check(uri.path(), request.headers()) {
         shape(problem)
     } else if context.cluster.state().cluster().is_none() {

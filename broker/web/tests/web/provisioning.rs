@@ -97,3 +97,27 @@ async fn a_name_that_is_taken_does_not_keep_a_member_in_a_group() {
     assert_eq!(server.call("GET", &staff, &token, None).await.expect(200)["members"], json!([]));
     assert_eq!(failed(&server).await, ["change group `staff`"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn other_writes_do_not_hide_a_leaver_or_a_removal_that_was_refused_unread() {
+    let server = Server::new().await;
+    let old = server.directory("corp").await;
+    let ann = create(&server, &old, "Users", json!({ "userName": "ann" })).await;
+    let members = json!([{ "value": ann.rsplit('/').next() }]);
+    let staff = create(&server, &old, "Groups", json!({ "displayName": "staff", "members": members })).await;
+    let token = server.directory("corp").await;
+    let leaves = json!({ "displayName": "staff", "members": [] });
+    server.call("PATCH", &ann, &old, set_active(false)).await.expect(401);
+    server.call("PUT", &staff, &old, leaves.clone()).await.expect(401);
+    let renames = json!({ "Operations": [{ "op": "replace", "path": "displayName", "value": "Other" }] });
+    server.call("PATCH", &ann, &token, renames.clone()).await.expect(200);
+    server.call("PATCH", &staff, &token, renames).await.expect(204);
+    let failures = status(&server).await["failures"].take();
+    let consequences = Vec::from_iter(failures.as_array().unwrap().iter().map(|failure| &failure["consequence"]));
+    assert_eq!(consequences, ["the user still has access", "not removed: `ann`"]);
+
+    server.call("PUT", &staff, &token, leaves).await.expect(200);
+    server.call("DELETE", &ann, &token, None).await.expect(204);
+    server.call("DELETE", &ann, &token, None).await.expect(404);
+    assert_eq!(findings(&server).await, [""; 0], "a repeated deletion has nothing left to do");
+}

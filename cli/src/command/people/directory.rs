@@ -126,6 +126,11 @@ pub(crate) async fn run(command: Command, global: &Global) -> anyhow::Result<Exi
             if !output::is_json() {
                 output::line(format_args!("SCIM endpoint: {}{}", client.name(), output::cell(&answer.scim_path)))?;
             }
+            if answer.generation > 1 && !output::is_json() {
+                crate::command::warn(
+                    "note: its previous SCIM token no longer works: enter this one in your identity provider now",
+                );
+            }
             secret(&answer, &answer.id, "token", &answer.token)
         }
         Command::List => {

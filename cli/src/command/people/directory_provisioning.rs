@@ -16,7 +16,7 @@ use crate::{duration, output};
 pub struct SetSilenceLimit {
     #[command(flatten)]
     directory: Show,
-    /// A duration such as `24h`, or `off`
+    /// A duration from `10s` to `366d`, or `off`
     #[arg(value_parser = parse_limit)]
     limit: u32,
 }
@@ -57,6 +57,7 @@ pub fn summary(directory: &DirectoryView) -> Option<String> {
     let status = directory.provisioning.as_ref()?;
     Some(match status.failures.len() {
         _ if status.overflowed => "too many failed".to_owned(),
+        count @ 1.. if status.silent => format!("silent, {count} failed"),
         count @ 1.. => format!("{count} failed"),
         0 if !directory.has_token => "disconnected".to_owned(),
         0 if status.silent => "silent".to_owned(),
@@ -68,7 +69,8 @@ pub fn summary(directory: &DirectoryView) -> Option<String> {
 pub fn print_status(status: &ProvisioningStatus) -> anyhow::Result<()> {
     let time = |ms: u64| output::moment(ms / 1_000 * 1_000);
     let describe = |failure: &FailedRequestView| {
-        format!("{}: {}: {} {}", time(failure.at_ms), failure.request, failure.status, failure.reason)
+        let now = failure.consequence.as_ref().map(|consequence| format!(" (now: {consequence})")).unwrap_or_default();
+        format!("{}: {}{now}: {} {}", time(failure.at_ms), failure.request, failure.status, failure.reason)
     };
     let mut lines =
         vec![format!("last successful write: {}", status.last_write_ms.map_or("none recorded".to_owned(), time))];

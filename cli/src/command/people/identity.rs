@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use reqwest::Method;
 use selvedge_api::people;
 
-use crate::api::Wait;
+use crate::api::{self, Wait};
 use crate::args::Global;
 use crate::output;
 
@@ -58,17 +58,24 @@ pub(crate) async fn each(
     }
     anyhow::ensure!(!output::is_json(), "`--json` prints one result: give one name, or leave the option out");
     let (mut code, mut failed) = (ExitCode::SUCCESS, Vec::new());
+    let mut held = Vec::new();
     for name in &names {
         match run(name.clone()).await {
             Ok(own) if own != ExitCode::SUCCESS => code = own,
             Ok(_) => {}
             Err(error) => {
                 crate::command::warn(format_args!("error: `{name}`: {error:#}"));
-                failed.push(format!("`{name}`"));
+                let is_held = error.downcast_ref::<api::Error>().is_some_and(|error| error.has_code("held"));
+                if is_held { &mut held } else { &mut failed }.push(format!("`{name}`"));
             }
         }
     }
-    anyhow::ensure!(failed.is_empty(), "{} of {} failed: {}", failed.len(), names.len(), failed.join(", "));
+    let outcomes =
+        [("failed", failed), ("held until a quorum returns", held)].into_iter().filter(|(_, some)| !some.is_empty());
+    let summary = Vec::from_iter(
+        outcomes.map(|(outcome, some)| format!("{} of {} {outcome}: {}", some.len(), names.len(), some.join(", "))),
+    );
+    anyhow::ensure!(summary.is_empty(), "{}", summary.join("; "));
     Ok(code)
 }
 

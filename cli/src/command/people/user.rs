@@ -116,7 +116,7 @@ async fn list(selection: Selection, global: &Global) -> anyhow::Result<ExitCode>
             it.user_name,
             it.display_name,
             it.directory,
-            it.active && !it.expired,
+            if it.suspended { "suspended".into() } else { serde_json::Value::from(it.active && !it.expired) },
             it.disabled,
             it.held,
             it.groups,

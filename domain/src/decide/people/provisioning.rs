@@ -3,7 +3,7 @@
 use super::bar;
 use crate::command::{ChangeDirectory, DirectoryChange, Disable, Disabled, Rejected, RejectedCode};
 use crate::decide::{Draft, invalid, not_found};
-use crate::provisioning::{FAILURES_MAX, SILENCE_LIMIT_S, TEXT_BYTES_MAX};
+use crate::provisioning::{FAILURES_MAX, MEMBERS_MAX, SILENCE_LIMIT_S, TEXT_BYTES_MAX};
 use crate::rows::{Device, Directory, FailedRequest, LastWrite, Provisioning, Token};
 use crate::{Body, Event, Id, Permission};
 
@@ -48,7 +48,10 @@ fn update(draft: &mut Draft, id: Id, change: impl FnOnce(LastWrite) -> LastWrite
 pub(crate) fn record(draft: &mut Draft, reports: &[Provisioning]) -> Result<(), Rejected> {
     draft.need_broker()?;
     for report in reports {
-        let is_long = |failure: &FailedRequest| failure.name.len().max(failure.reason.len()) > TEXT_BYTES_MAX;
+        let is_long = |failure: &FailedRequest| {
+            failure.name.len().max(failure.reason.len()) > TEXT_BYTES_MAX
+                || failure.added.len().max(failure.removed.len()) > MEMBERS_MAX
+        };
         if report.failures.len() > 2 * FAILURES_MAX || report.failures.iter().chain(&report.last_failure).any(is_long) {
             return Err(invalid("the report of failed requests is too long"));
         }

@@ -80,6 +80,7 @@ pub(crate) async fn revoke(
     Input(revoke): Input<Revoke>,
 ) -> Result<Response, Problem> {
     let found = subject(&context.cluster.state(), &revoke.subject);
+    caller.need_subject(&found)?;
     let device = if let Ok(Subject::Device(id)) = found { Some((Order::RevokeDevice, id)) } else { None };
     let revoked = async {
         let body = Body::Revoke(command::Revoke { subject: Some(found?) });

@@ -31,7 +31,9 @@ pub(crate) async fn disable(
     wanted: Wanted,
     Input(which): Input<Which>,
 ) -> Result<Response, Problem> {
-    let subject = find(&context.cluster.state(), &which.subject).ok().map(|(_, found)| match found {
+    let found = find(&context.cluster.state(), &which.subject);
+    caller.need_subject(&found)?;
+    let subject = found.ok().map(|(_, found)| match found {
         Disabled::User(id) => (Order::DisableUser, id),
         Disabled::Device(id) => (Order::DisableDevice, id),
     });
