@@ -159,7 +159,7 @@ pub(super) async fn page(State(context): State<Arc<Context>>, visitor: Visitor) 
     }
     directories.sort_by_key(|directory| directory.problem().is_none());
     let title = match directories.first() {
-        Some(first) => first.problem().unwrap_or_else(|| "No directory reports a problem".to_owned()),
+        Some(first) => first.problem().unwrap_or_else(|| "No directory problems".to_owned()),
         None => "No directories connected".to_owned(),
     };
     let frame = Frame::new(&visitor, PATH, title, "selvedge directory list")

@@ -157,8 +157,10 @@ fn a_broker_that_cannot_be_dialled_admits_not_to_know_its_changes_and_they_are_r
     // Before it dies: the others deliver a dead broker's own records only after `lost_after_s`.
     for change in ["unseen@test.example", "partner"] {
         lake.first("admin.change", change);
-        assert_eq!(lake.all("admin.change", change).len(), 1, "{change}");
+        let records = lake.all("admin.change", change);
+        assert_eq!(records.iter().filter(|record| record["outcome"] == "done").count(), 1, "{change}");
     }
+    assert!(lake.first("admin.change", "may have been applied")["outcome"] == "unknown", "what the directory was told");
     shut(2);
     let asking = token.clone();
     // Its connection breaks.

@@ -1,7 +1,7 @@
 //! Deactivations and revocations, with and without a quorum.
 
 use selvedge_e2e::shop::{Shop, exchange, is_cut, session, talk};
-use selvedge_e2e::{text, wait};
+use selvedge_e2e::{Deployment, binary, text, wait};
 use serde_json::{Value, json};
 
 use crate::offline::{lose_quorum, office, wait_until_served};
@@ -72,19 +72,24 @@ fn leavers_and_lost_devices_are_shut_out_without_a_quorum_and_stay_out() {
 
 #[test]
 fn a_recovery_from_the_last_broker_keeps_its_shut_outs() {
-    let (mut shop, ..) = office();
+    let mut shop = Shop::on(Deployment::for_failover(binary()));
+    let eve = format!("/scim/v2/Users/{}", shop.deployment.user(&shop.token, "eve"));
     [1, 2].into_iter().for_each(|number| shop.deployment.kill_broker(number));
-    // The lease has not ended yet.
+    let (_, answer) = shop.deployment.http(0, "DELETE", &eve, &shop.token, None);
+    assert!(answer["detail"].as_str().unwrap().starts_with("held"), "the lease outlasts the quorum: {answer}");
+    // Until then, a leader still appends to its log, and the recovery would find the change there.
+    shop.deployment.wait_until_it_says("health", "has lost contact");
     assert_eq!(set_active(&shop, 0, false).0, 429);
     let deployment = &mut shop.deployment;
     deployment.kill_broker(0);
     let before = deployment.path("before");
     std::fs::rename(deployment.path("b1"), &before).unwrap();
     let begun = crate::restore::restore(deployment, &["recover", "--from", text(&before)]);
-    assert_eq!(begun["disabled_beyond"], 1, "{begun}");
+    assert_eq!(begun["disabled_beyond"], 2, "{begun}");
     deployment.start_broker(0);
-    assert_eq!(deployment.json(&["user", "show", "ann@test.example", "--json"])["active"], false);
-    deployment.wait_for_finding("could not disable user `ann@test.example`");
+    assert_eq!(deployment.json(&["user", "show", "ann@test.example", "--json"])["suspended"], true);
+    deployment
+        .wait_until_it_says("directory show people", "disable user `ann@test.example` (now: the user is suspended)");
 }
 
 #[test]
@@ -103,4 +108,19 @@ fn a_deactivation_gets_receipts_and_names_itself_in_the_sessions_that_it_ends() 
     let position = &shop.deployment.record("admin.change", |record| record["target"] == *target)["position"];
     assert_eq!(shop.deployment.record("session.close", |record| record["why"] == "revoked")["position"], *position);
     shop.deployment.record("enforce.receipt", |record| record["position"] == *position);
+}
+
+#[test]
+#[ignore = "interop"]
+fn failed_requests_are_dismissed_in_a_browser() {
+    let deployment = Deployment::start(binary(), 1);
+    let old = deployment.directory("people");
+    let ann = format!("/scim/v2/Users/{}", deployment.user(&old, "ann"));
+    let token = deployment.directory("people");
+    let leaves = json!({ "userName": "ann", "active": false });
+    assert_eq!(deployment.http(0, "PUT", &ann, &old, Some(leaves)).0, 401);
+    let malformed = json!({ "userName": "<b>bob</b>", "active": "no" });
+    assert_eq!(deployment.http(0, "POST", "/scim/v2/Users", &token, Some(malformed)).0, 400);
+    deployment.browser_script("failed_requests.js", &[]).run(|_| String::new());
+    assert_eq!(deployment.http(0, "GET", &ann, &token, None).0, 401);
 }

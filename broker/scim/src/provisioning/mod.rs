@@ -118,6 +118,9 @@ impl Sender {
         let Some(failure) = attempt.describe(state, directory.id(), failure).await else { return };
         let failure = FailedRequest { name: text(&failure.name), ..failure };
         let is_new = unreported.failed(directory.id(), failure.clone());
+        if error.code != RATE_LIMITED {
+            unreported.save().await;
+        }
         let has_record = error.status == StatusCode::UNAUTHORIZED
             || (error.code == HELD_CODE && failure.action() == ScimAction::DisableUser);
         // Nothing limits how often a request is rate limited.

@@ -18,9 +18,14 @@ const FILE: &str = "scim-failures.json";
 const CURE: &str = "search the audit log for SCIM requests that failed during the last outage";
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// By directory, what the log does not have yet.
+/// What the log does not have yet.
 #[derive(Default)]
-pub(crate) struct Unreported(Mutex<BTreeMap<Id, Provisioning>>);
+pub(crate) struct Unreported {
+    /// By directory.
+    reports: Mutex<BTreeMap<Id, Provisioning>>,
+    /// The file and its content, once it has been read. Locked while it is written.
+    saved: tokio::sync::Mutex<Option<(PathBuf, Vec<Provisioning>)>>,
+}
 
 impl Unreported {
     pub(super) fn succeeded(&self, directory: Id, at_ms: u64) {
@@ -34,15 +39,29 @@ impl Unreported {
 
     /// A directory's stored row, with what this broker knows besides, and only the open failures.
     pub(super) fn current(&self, state: &State, directory: Id) -> Provisioning {
-        let own = self.0.lock().get(&directory).cloned().unwrap_or_default();
+        let own = self.reports.lock().get(&directory).cloned().unwrap_or_default();
         let mut row = Provisioning::of(state, directory);
         row.merge(state, &own);
         row
     }
 
+    /// Writes the failures to the file, unless it has them.
+    pub(super) async fn save(&self) {
+        let mut file = self.saved.lock().await;
+        let Some((path, saved)) = &mut *file else { return };
+        let reports =
+            Vec::from_iter(self.reports.lock().values().filter(|report| !report.failures.is_empty()).cloned());
+        if reports != *saved {
+            match write(path, &reports).await {
+                Ok(()) => *saved = reports,
+                Err(error) => tracing::debug!(%error, "cannot save failed SCIM requests; retrying"),
+            }
+        }
+    }
+
     fn change<T>(&self, directory: Id, change: impl FnOnce(&mut Provisioning) -> T) -> T {
         let empty = || Provisioning { id: Some(directory), ..Provisioning::default() };
-        change(self.0.lock().entry(directory).or_insert_with(empty))
+        change(self.reports.lock().entry(directory).or_insert_with(empty))
     }
 
     /// Forgets the failures up to a time.
@@ -78,7 +97,7 @@ impl Unreported {
                 || (limit_ms != 0 && own.contact_ms > stored.last_contact_ms(state) + limit_ms / 20)
                 || self.current(state, own.id()).failures.len() != stored.failures.len()
         };
-        let mut all = self.0.lock();
+        let mut all = self.reports.lock();
         all.retain(|id, _| state.by_id::<Directory>(*id).is_some() || *id > state.position());
         let reports = Vec::from_iter(all.values().cloned());
         drop(all);
@@ -95,8 +114,7 @@ impl ScimContext {
 
 /// Reports to the log, and keeps the directories' metrics up to date.
 pub async fn report(context: Arc<ScimContext>, node_dir: PathBuf) {
-    let path = node_dir.join(FILE);
-    let mut saved = load(&node_dir);
+    let saved = load(&node_dir);
     for report in &saved {
         context.unreported.change(report.id(), |own| {
             own.overflowed_ms = own.overflowed_ms.max(report.overflowed_ms);
@@ -105,19 +123,13 @@ pub async fn report(context: Arc<ScimContext>, node_dir: PathBuf) {
             }
         });
     }
+    *context.unreported.saved.lock().await = Some((node_dir.join(FILE), saved));
     let mut gauges = super::status::Gauges::new();
     loop {
         let state = context.cluster.state();
         gauges.update(&context, &state);
-        let reports = context.unreported.due(&state);
-        let unsaved = Vec::from_iter(reports.iter().filter(|report| !report.failures.is_empty()).cloned());
-        if unsaved != saved {
-            match save(&path, &unsaved).await {
-                Ok(()) => saved = unsaved,
-                Err(error) => tracing::debug!(%error, "cannot save failed SCIM requests; retrying"),
-            }
-        }
-        for report in reports {
+        context.unreported.save().await;
+        for report in context.unreported.due(&state) {
             if !context.cluster.lease().open() {
                 break;
             }
@@ -141,7 +153,7 @@ fn load(node_dir: &Path) -> Vec<Provisioning> {
     state_file::or_report(state_file::json(&node_dir.join(FILE), CURE)).unwrap_or_default()
 }
 
-async fn save(path: &Path, reports: &[Provisioning]) -> std::io::Result<()> {
+async fn write(path: &Path, reports: &[Provisioning]) -> std::io::Result<()> {
     let (path, bytes) = (path.to_owned(), serde_json::to_vec(reports)?);
     tokio::task::spawn_blocking(move || private_file::replace(&path, &bytes)).await?
 }

@@ -36,7 +36,7 @@ pub fn status(context: &ScimContext, state: &State, directory: &Directory) -> Op
 
 fn view(state: &State, failure: &FailedRequest) -> FailedRequestView {
     let (verb, kind) = match failure.action() {
-        ScimAction::Authenticate => ("use", "former token"),
+        ScimAction::Authenticate => ("authenticate with", "former token"),
         ScimAction::CreateUser => ("create", "user"),
         ScimAction::ChangeUser => ("change", "user"),
         ScimAction::DisableUser => ("disable", "user"),
